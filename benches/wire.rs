@@ -134,7 +134,7 @@ fn reading() -> Reading {
     let metadata = metadata.map(|(key, value)| (key.to_owned(), value));
     Reading {
         identity: Identity {
-            observer: "compute-017.example.org".to_owned(),
+            reporter: "compute-017.example.org".to_owned(),
             epoch: 1_462_330_921_123,
             seq: 86_400,
         },

@@ -230,7 +230,7 @@ mod tests {
     fn fleet(hosts: impl Iterator<Item = (String, String, ReadingStatus)>) -> FleetView {
         let state = |(host, cluster, verdict): (String, String, ReadingStatus)| StateRow {
             resource_id: host.clone(),
-            observer: host,
+            reporter: host,
             meter: meters::STORAGE_CONNECTIVITY.name.to_string(),
             epoch: 1,
             seq: 1,
@@ -253,7 +253,7 @@ mod tests {
                 states: hosts.map(state).collect(),
                 paths: Vec::new(),
                 rounds: Vec::new(),
-                observers: Vec::new(),
+                reporters: Vec::new(),
                 collectors: Vec::new(),
             },
             ha_model::LivenessRows::new(),

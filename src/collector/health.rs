@@ -10,8 +10,8 @@ use ha_support::metrics::{self, Metrics};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::fleet;
-use super::observers::Observers;
 use super::readiness::Readiness;
+use super::reporters::Reporters;
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::Outlet;
 
@@ -20,7 +20,7 @@ pub(super) struct CollectorHealth {
     pub(super) receivers: Arc<ReceiverHealth>,
     metrics: &'static [Metrics],
     readiness: Mutex<Readiness>,
-    observers: Mutex<Observers>,
+    reporters: Mutex<Reporters>,
     /// The write queue, which is held only to report its length.
     intake: Outlet,
 }
@@ -33,7 +33,7 @@ impl CollectorHealth {
             receivers: Arc::default(),
             metrics,
             readiness: Mutex::default(),
-            observers: Mutex::default(),
+            reporters: Mutex::default(),
             intake,
         }
     }
@@ -44,8 +44,8 @@ impl CollectorHealth {
     }
 
     /// Locks the table of hosts that readings were received from.
-    pub(super) fn observers(&self) -> MutexGuard<'_, Observers> {
-        self.observers.lock()
+    pub(super) fn reporters(&self) -> MutexGuard<'_, Reporters> {
+        self.reporters.lock()
     }
 
     /// Time since a received message was last dropped. Zero while the collector's own clock is wrong, because every
@@ -61,7 +61,7 @@ impl CollectorHealth {
     /// Returns a warning if so many hosts show clock skew that the collector's own clock is probably wrong.
     fn clock_trouble(&self, now: Instant) -> Option<String> {
         self.receivers
-            .clock_trouble(self.observers().names(now), now)
+            .clock_trouble(self.reporters().names(now), now)
     }
 }
 
@@ -87,7 +87,7 @@ impl Health for CollectorHealth {
         metrics::render(self.metrics, now, || {
             process_metrics::measure(is_ready);
             self.intake.measure();
-            self.observers().measure(now);
+            self.reporters().measure(now);
             fleet::expire_stale_series(now);
         })
     }

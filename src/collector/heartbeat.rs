@@ -76,9 +76,9 @@ impl Heartbeat {
     /// Creates the heartbeat of a collector on this host.
     pub(super) fn for_host(host: &str) -> io::Result<Self> {
         // Host names never contain `@`, so this name can't collide with a host name.
-        let observer = format!("collector@{host}");
+        let reporter = format!("collector@{host}");
         Ok(Heartbeat {
-            key: HostKey::new(&observer, KEY_ID, secret::random()?),
+            key: HostKey::new(&reporter, KEY_ID, secret::random()?),
             started_at: clock::now(),
             completed: Arc::new(watch::Sender::new(0)),
             additional_after: Arc::default(),
@@ -147,16 +147,16 @@ impl Heartbeat {
     }
 
     fn send_udp(&self, socket: &UdpSocket, number: u64, signing: &Signing) -> io::Result<()> {
-        let observer = self.key.host();
+        let reporter = self.key.host();
         let volume = Volume::Int(i64::try_from(number).unwrap_or(i64::MAX));
         let reading = Reading {
             identity: Identity {
-                observer: observer.to_owned(),
+                reporter: reporter.to_owned(),
                 epoch: 1,
                 seq: number,
             },
             message_id: number.to_string(),
-            sample: Sample::new(METER, volume, observer, clock::utc(), Metadata::new()),
+            sample: Sample::new(METER, volume, reporter, clock::utc(), Metadata::new()),
         };
         let path = format!("udp://{}", socket.peer_addr()?);
         socket.send(&ha_wire::encode(&reading, &path, signing))?;

@@ -17,12 +17,12 @@ mod fleet;
 mod gnocchi;
 mod health;
 mod heartbeat;
-mod observers;
 pub mod plan;
 mod polling;
 mod probe_targets;
 pub mod readiness;
 pub mod receiver;
+mod reporters;
 pub(crate) mod retention;
 mod secondary_secret;
 mod socket_activation;
@@ -73,7 +73,7 @@ pub const METRICS: &[Metrics] = &[
     process_metrics::METRICS,
     fleet::METRICS,
     gnocchi::METRICS,
-    observers::METRICS,
+    reporters::METRICS,
     retention::METRICS,
     secondary_secret::METRICS,
     writer::METRICS,

@@ -105,7 +105,7 @@ async fn remove_late_probes(database: &Database, host: &str) -> Result<(), Store
         return Ok(());
     };
     // These two kinds of rows come from the host's own agent.
-    let has_host_returned = would_remove.observers > 0 || would_remove.states > 0;
+    let has_host_returned = would_remove.reporters > 0 || would_remove.states > 0;
     if !has_host_returned {
         database.forget(host, real_run).await?;
     }

@@ -11,13 +11,13 @@ metrics! {
         "Messages signed with [collector] secondary_secret; remove that secret once this stops increasing");
 }
 
-/// Counts a message that was signed with the secondary secret. `observer` is `None` for a plain Ceilometer sample.
-pub(super) fn record_use(observer: Option<&str>) {
+/// Counts a message that was signed with the secondary secret. `reporter` is `None` for a plain Ceilometer sample.
+pub(super) fn record_use(reporter: Option<&str>) {
     MESSAGES.inc(&[]);
     // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
     if let Some(kept_back) = now_and_then("secondary_secret", "", clock::now()) {
         tracing::info!(
-            observer,
+            observer = reporter,
             kept_back,
             "received a message signed with the secondary secret"
         );

@@ -272,12 +272,12 @@ impl BatchWriter {
         Ok(advanced.returned)
     }
 
-    /// Records the observers and clock offsets of frames.
+    /// Records the reporters and clock offsets of frames.
     fn record_frames<'f>(&self, frames: impl Iterator<Item = &'f RepeatedFrame>, now: Instant) {
-        let mut observers = self.health.observers();
+        let mut reporters = self.health.reporters();
         for frame in frames {
             if let Some((last, arrived_at)) = frame.measurements.last() {
-                observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
+                reporters.record_reading(&frame.reporter, last.observed_at, *arrived_at, now);
             }
         }
     }
@@ -312,7 +312,7 @@ impl BatchWriter {
         receipts.into_iter().for_each(Receipt::settle);
         self.heartbeat.mark_completed(heartbeat);
         let now = clock::now();
-        record_observers(&messages, &self.health, now);
+        record_reporters(&messages, &self.health, now);
         record_report(&report, &messages, &self.health, now);
         Ok(report)
     }
@@ -484,18 +484,18 @@ fn record_shutdown_loss(messages: usize) {
     }
 }
 
-/// Records the observers and clock offsets of stored readings. If a reading has no arrival time, the current time is
+/// Records the reporters and clock offsets of stored readings. If a reading has no arrival time, the current time is
 /// used.
-fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
+fn record_reporters(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
     let wall = clock::utc();
-    let mut observers = health.observers();
+    let mut reporters = health.reporters();
     for message in messages {
         if let Some(identity) = &message.identity
             && let Some(observed) = message.timestamp
             && message.evidence.standing == Standing::Live
         {
             let arrived_at = message.arrived_at.unwrap_or(wall);
-            observers.record_reading(&identity.observer, observed, arrived_at, now);
+            reporters.record_reading(&identity.reporter, observed, arrived_at, now);
         }
     }
 }
@@ -563,13 +563,13 @@ fn record_report(
 fn log_conflicts(report: &StoreReport, health: &CollectorHealth, now: Instant) {
     for conflict in &report.conflicts {
         let IdentityConflict {
-            observer,
+            reporter,
             epoch,
             rival_epoch,
         } = conflict;
-        if health.observers().record_conflict(observer, now) {
+        if health.reporters().record_conflict(reporter, now) {
             tracing::error!(
-                observer,
+                observer = reporter,
                 epoch,
                 rival_epoch,
                 "two agents use the same host name; the host's state is unknown until one is stopped or renamed"

@@ -376,7 +376,7 @@ fn check_host_keys(reporting: &[&HostView], context: &FleetContext) -> Option<Fi
 #[cfg(test)]
 mod tests {
     use ha_model::{
-        Fleet, ObserverRow, PathRow, ReadingStatus as RowVerdict, Rival, StateRow, UnknownReason,
+        Fleet, PathRow, ReadingStatus as RowVerdict, ReporterRow, Rival, StateRow, UnknownReason,
         UtcTime, meters,
     };
 
@@ -391,7 +391,7 @@ mod tests {
             states: Vec::new(),
             paths: Vec::new(),
             rounds: Vec::new(),
-            observers: Vec::new(),
+            reporters: Vec::new(),
             collectors: Vec::new(),
         };
         for (host, by_a, by_b, behind) in hosts {
@@ -399,7 +399,7 @@ mod tests {
             let is_fresh = |age: f64| age < 3.0;
             let host_states =
                 [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY].map(|meter| StateRow {
-                    observer: (*host).into(),
+                    reporter: (*host).into(),
                     meter: meter.name.to_string(),
                     resource_id: (*host).into(),
                     epoch: 1,
@@ -431,14 +431,14 @@ mod tests {
             fleet.states.extend(host_states);
             for (path, age) in [("udp://a", by_a), ("udp://b", by_b)] {
                 fleet.paths.push(PathRow {
-                    observer: (*host).into(),
+                    reporter: (*host).into(),
                     path: path.into(),
                     age_seconds: f64::from(*age),
                     is_fresh: is_fresh(f64::from(*age)),
                 });
             }
-            fleet.observers.push(ObserverRow {
-                observer: (*host).into(),
+            fleet.reporters.push(ReporterRow {
+                reporter: (*host).into(),
                 epoch: 1,
                 seq: 1,
                 age_seconds: last,
@@ -535,7 +535,7 @@ mod tests {
         ] {
             let mut rows = fleet_of(&hosts);
             for (number, name) in names.iter().enumerate() {
-                let of_host = |row: &&StateRow| row.observer == *name;
+                let of_host = |row: &&StateRow| row.reporter == *name;
                 let mut row = rows.states.iter().find(of_host).unwrap().clone();
                 row.meter = meters::GATEWAY_LOSS_RATIO.name.to_string();
                 row.resource_id = format!("{name}/10.0.0.9");

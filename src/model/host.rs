@@ -34,8 +34,8 @@ fn is_well_formed(name: &str) -> bool {
 
 /// Whether a reporting host's name can be that of a real host. `compute-ha send-sample` reports under a name that
 /// contains `@`, which no real host name does.
-pub fn may_be_host(observer: &str) -> bool {
-    !observer.contains('@')
+pub fn may_be_host(reporter: &str) -> bool {
+    !reporter.contains('@')
 }
 
 fn is_generic(name: &str) -> bool {

@@ -55,7 +55,7 @@ closed_list! {
     }
 }
 
-/// A Nova notification. It is unsigned and has no observer, so it never updates current state.
+/// A Nova notification. It is unsigned and has no reporter, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NovaNotification {
     /// The notification's message ID.

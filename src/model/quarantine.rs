@@ -22,7 +22,8 @@ pub struct Quarantined {
     /// A description of the reason: the database's error message if the database rejected the message.
     pub detail: String,
     /// The reporting host, or `None` for a plain Ceilometer sender.
-    pub observer: Option<String>,
+    #[serde(rename = "observer")]
+    pub reporter: Option<String>,
     /// The meter's name.
     pub meter: String,
     /// The resource ID.

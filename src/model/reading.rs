@@ -1,8 +1,7 @@
 //! Defines readings: samples with the reporting host, its epoch and a sequence number.
 //!
 //! An agent sends a [`Reading`]. A collector verifies and decodes it into a [`Received`], which also records how far
-//! the message can be trusted. The reporting host is called the observer, and an epoch is one run of its agent.
-//! "Current state" is the newest reading per observer, meter and resource, as opposed to the history of samples.
+//! the message can be trusted.
 //!
 //! Pure: no I/O and no clock.
 
@@ -13,14 +12,15 @@ use sha2::{Digest, Sha256};
 
 use super::{Sample, Value, uuid};
 
-/// Identifies a reading by its observer and its position in that observer's sequence.
+/// Identifies a reading by its reporter and its position in that reporter's sequence.
 ///
 /// Readings are ordered by (epoch, seq), never by a clock. An epoch is one run of an agent, within which sequence
 /// numbers are unique.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// The host name of the reporting agent.
-    pub observer: String,
+    /// The *reporter*: the host whose agent took the reading. SQL, metrics and messages call it `observer`.
+    #[serde(rename = "observer")]
+    pub reporter: String,
     /// The agent run that produced the reading.
     pub epoch: u64,
     /// The sequence number within the epoch, starting at 1.
@@ -32,7 +32,7 @@ impl Identity {
     /// Compact frames omit it, and the receiver computes it.
     pub fn message_id(&self) -> String {
         let end_of_name = [0];
-        let digest = Sha256::new_with_prefix(&self.observer)
+        let digest = Sha256::new_with_prefix(&self.reporter)
             .chain_update(end_of_name)
             .chain_update(self.epoch.to_be_bytes())
             .chain_update(self.seq.to_be_bytes())
@@ -48,7 +48,7 @@ impl Identity {
 /// An outgoing sample that has been numbered but not yet signed for a delivery path.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reading {
-    /// Observer, epoch and sequence.
+    /// Reporter, epoch and sequence.
     pub identity: Identity,
     /// The message ID, unique across all senders.
     pub message_id: String,
@@ -59,7 +59,7 @@ pub struct Reading {
 /// An incoming metering message, verified and decoded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Received {
-    /// The observer and sequence position. `None` for a plain Ceilometer sender, whose messages are unordered and never
+    /// The reporter and sequence position. `None` for a plain Ceilometer sender, whose messages are unordered and never
     /// update current state.
     pub identity: Option<Identity>,
     /// The delivery path (publisher URL), as named by the sender.
@@ -109,7 +109,7 @@ pub enum Proof {
     /// The fleet-wide shared secret, so any host could have sent the message.
     #[default]
     SharedSecret,
-    /// The host key with this number, which only the observer and the collectors hold.
+    /// The host key with this number, which only the reporter and the collectors hold.
     HostKey(u32),
 }
 

@@ -85,7 +85,7 @@ reasons! {
 }
 
 reasons! {
-    /// Why a pollster produced no reading: the value of `pollster.failed`. Every reason is local to the observer and
+    /// Why a pollster produced no reading: the value of `pollster.failed`. Every reason is local to the reporter and
     /// implies nothing about the probed target.
     FailReason {
         /// The kernel denied an ICMP socket (EPERM, EACCES).

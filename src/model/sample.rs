@@ -118,7 +118,7 @@ pub struct Sample {
     pub user_id: Option<String>,
     /// The project ID of the resource's owner, if any.
     pub project_id: Option<String>,
-    /// The time of measurement, by the observer's clock.
+    /// The time of measurement, by the reporter's clock.
     pub timestamp: UtcTime,
     /// The resource's metadata. It must not contain values that change with every poll, because each distinct value
     /// adds a row to the `resource` table.

@@ -3,8 +3,8 @@
 //! An agent on each host sends readings to a collector, which stores the newest one per meter and resource. [`Fleet`]
 //! is a snapshot of all that. The rows use these terms:
 //!
-//! - An observer is a host that reports readings, about itself or about other hosts.
-//! - An epoch is one run of an observer's agent. Readings are ordered by epoch and sequence number.
+//! - A reporter is a host that reports readings, about itself or about other hosts.
+//! - An epoch is one run of a reporter's agent. Readings are ordered by epoch and sequence number.
 //! - A round is one poll, which may yield many readings.
 //! - A delivery path is the publisher URL over which a reading arrived.
 //!
@@ -22,12 +22,12 @@ use super::{Metadata, UtcTime};
 #[derive(Debug, Clone, PartialEq)]
 pub struct StateRow {
     /// The reporting host.
-    pub observer: String,
+    pub reporter: String,
     /// The meter's name.
     pub meter: String,
     /// The resource ID.
     pub resource_id: String,
-    /// The observer's epoch.
+    /// The reporter's epoch.
     pub epoch: u64,
     /// The sequence number within the epoch.
     pub seq: u64,
@@ -47,7 +47,7 @@ pub struct StateRow {
     pub cluster: Option<String>,
     /// How the reading was authenticated, such as `shared_secret`.
     pub quality: String,
-    /// The time of measurement, by the observer's clock.
+    /// The time of measurement, by the reporter's clock.
     pub observed_at: UtcTime,
     /// Metadata of the reading.
     pub metadata: Metadata,
@@ -159,11 +159,11 @@ impl UnknownReason {
     }
 }
 
-/// An observer whose timestamps differ too much from the collector's clock.
+/// A reporter whose timestamps differ too much from the collector's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClockOff {
-    /// The observer's host name.
-    pub observer: String,
+    /// The reporter's host name.
+    pub reporter: String,
     /// The epoch of the skewed reading.
     pub epoch: u64,
     /// Time since the skewed reading arrived.
@@ -186,16 +186,16 @@ pub struct CollectorRow {
     pub refused: BTreeMap<String, u64>,
 }
 
-/// The latest activity on one delivery path from an observer.
+/// The latest activity on one delivery path from a reporter.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PathRow {
     /// The sending host.
-    pub observer: String,
+    pub reporter: String,
     /// The publisher URL, as named by the sender.
     pub path: String,
     /// Seconds since the path last delivered an authentic reading.
     pub age_seconds: f64,
-    /// Whether the path delivered a reading within the freshness period of the observer's heartbeat.
+    /// Whether the path delivered a reading within the freshness period of the reporter's heartbeat.
     pub is_fresh: bool,
 }
 
@@ -205,7 +205,7 @@ pub struct PathRow {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundRow {
     /// The polling host.
-    pub observer: String,
+    pub reporter: String,
     /// The epoch of the poll's `instance.round` reading.
     pub epoch: u64,
     /// The sequence number of the poll's `instance.round` reading.
@@ -218,30 +218,30 @@ pub struct RoundRow {
     pub age_seconds: f64,
 }
 
-/// An observer with its current epoch and clock offset.
+/// A reporter with its current epoch and clock offset.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ObserverRow {
-    /// The observer's host name.
-    pub observer: String,
-    /// The observer's latest epoch.
+pub struct ReporterRow {
+    /// The reporter's host name.
+    pub reporter: String,
+    /// The reporter's latest epoch.
     pub epoch: u64,
     /// The latest sequence number within that epoch.
     pub seq: u64,
     /// Seconds since the latest reading was seen.
     pub age_seconds: f64,
-    /// Seconds by which the observer's clock lags the database clock, according to its latest reading. Negative if it
+    /// Seconds by which the reporter's clock lags the database clock, according to its latest reading. Negative if it
     /// is ahead.
     pub clock_behind_seconds: f64,
     /// Another agent that is currently using the same name.
     pub rival: Option<Rival>,
-    /// The collector that last received a reading from the observer.
+    /// The collector that last received a reading from the reporter.
     pub collector: String,
 }
 
-/// A second agent that reports under the same host name as an observer.
+/// A second agent that reports under the same host name as a reporter.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rival {
-    /// The other agent's epoch, which is older than the observer's latest.
+    /// The other agent's epoch, which is older than the reporter's latest.
     pub epoch: u64,
     /// Seconds since a reading from the other agent last arrived.
     pub age_seconds: f64,
@@ -253,7 +253,7 @@ pub struct ChangeRow {
     /// The time at which the new value was first seen, by the database clock.
     pub since: UtcTime,
     /// The reporting host.
-    pub observer: String,
+    pub reporter: String,
     /// The meter's name.
     pub meter: String,
     /// The resource ID.
@@ -282,14 +282,14 @@ pub struct FigureRow {
 pub struct Fleet {
     /// The time of the snapshot, by the database clock.
     pub now: UtcTime,
-    /// The newest readings, by observer, meter and resource.
+    /// The newest readings, by reporter, meter and resource.
     pub states: Vec<StateRow>,
-    /// The latest activity on each delivery path, ordered by observer and path.
+    /// The latest activity on each delivery path, ordered by reporter and path.
     pub paths: Vec<PathRow>,
-    /// The retained instance polls, ordered by observer, oldest first.
+    /// The retained instance polls, ordered by reporter, oldest first.
     pub rounds: Vec<RoundRow>,
-    /// The observers, ordered by name.
-    pub observers: Vec<ObserverRow>,
+    /// The reporters, ordered by name.
+    pub reporters: Vec<ReporterRow>,
     /// The collectors, ordered by name.
     pub collectors: Vec<CollectorRow>,
 }

@@ -117,7 +117,7 @@ fn any_row() -> impl Strategy<Value = StateRow> {
                 let (observed_at, since, age_seconds) = times;
                 StateRow {
                     resource_id: format!("{host}{part}"),
-                    observer: host,
+                    reporter: host,
                     meter,
                     epoch,
                     seq,
@@ -145,8 +145,8 @@ fn any_path() -> impl Strategy<Value = PathRow> {
         any::<f64>(),
         any::<bool>(),
     )
-        .prop_map(|(observer, path, age_seconds, is_fresh)| PathRow {
-            observer,
+        .prop_map(|(reporter, path, age_seconds, is_fresh)| PathRow {
+            reporter,
             path,
             age_seconds,
             is_fresh,
@@ -203,7 +203,7 @@ fn view(now: UtcTime, states: &[StateRow], paths: &[PathRow]) -> FleetView {
             states: states.to_vec(),
             paths: paths.to_vec(),
             rounds: Vec::new(),
-            observers: Vec::new(),
+            reporters: Vec::new(),
             collectors: Vec::new(),
         },
         ha_model::LivenessRows::new(),

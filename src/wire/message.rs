@@ -57,13 +57,13 @@ pub struct Signing {
     secret: Secret,
     /// The key issued to this host, if any.
     host_key: Option<HostKey>,
-    /// The cached MAC key that is derived from `secret` for the first observer. An agent has only one observer, so one
+    /// The cached MAC key that is derived from `secret` for the first reporter. An agent has only one reporter, so one
     /// cached key is enough. The inner `None` means that the secret is empty.
     derived_key: OnceLock<Option<HostKey>>,
 }
 
 impl Signing {
-    /// Creates a signer that signs with the shared secret and derives each observer's MAC key from it. `source` is
+    /// Creates a signer that signs with the shared secret and derives each reporter's MAC key from it. `source` is
     /// Ceilometer's sample source.
     pub fn new(source: impl Into<String>, secret: Secret) -> Self {
         Signing {
@@ -79,9 +79,9 @@ impl Signing {
         Signing { host_key, ..self }
     }
 
-    /// Derives the shared key for `observer` in advance, so that clones of this signer do not each derive it again.
-    pub fn ready_for(self, observer: &str) -> Self {
-        let derived_key = HostKey::shared(&self.secret, observer).into();
+    /// Derives the shared key for `reporter` in advance, so that clones of this signer do not each derive it again.
+    pub fn ready_for(self, reporter: &str) -> Self {
+        let derived_key = HostKey::shared(&self.secret, reporter).into();
         Signing {
             derived_key,
             ..self
@@ -91,8 +91,8 @@ impl Signing {
     /// Adds the MAC and the signature to a message. The MAC is added first, so that the signature covers it. A message
     /// without `ha_observer` gets no MAC.
     pub fn sign<K: AsRef<str> + From<&'static str>>(&self, message: &mut Vec<(K, Value)>) {
-        let observer = entry(message, "ha_observer").and_then(Value::as_str);
-        if let Some(key) = observer.and_then(|observer| self.mac_key_for(observer)) {
+        let reporter = entry(message, "ha_observer").and_then(Value::as_str);
+        if let Some(key) = reporter.and_then(|reporter| self.mac_key_for(reporter)) {
             let proof = proof::compute_entry(message, &key);
             set_entry(message, proof::KEY, proof);
         }
@@ -104,15 +104,15 @@ impl Signing {
         &self.source
     }
 
-    /// Returns the key for an observer's MACs: the host's own key, or else one derived from the shared secret.
-    pub(super) fn mac_key_for(&self, observer: &str) -> Option<Cow<'_, HostKey>> {
+    /// Returns the key for a reporter's MACs: the host's own key, or else one derived from the shared secret.
+    pub(super) fn mac_key_for(&self, reporter: &str) -> Option<Cow<'_, HostKey>> {
         if let Some(key) = &self.host_key {
             return Some(Cow::Borrowed(key));
         }
-        let derive = || HostKey::shared(&self.secret, observer);
+        let derive = || HostKey::shared(&self.secret, reporter);
         match self.derived_key.get_or_init(derive) {
-            Some(key) if key.host() == observer => Some(Cow::Borrowed(key)),
-            // The cache holds no key for this observer.
+            Some(key) if key.host() == reporter => Some(Cow::Borrowed(key)),
+            // The cache holds no key for this reporter.
             _ => derive().map(Cow::Owned),
         }
     }
@@ -204,7 +204,7 @@ fn unsigned_entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'stati
         sample,
     } = reading;
     let Identity {
-        observer,
+        reporter,
         epoch,
         seq,
     } = identity;
@@ -231,7 +231,7 @@ fn unsigned_entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'stati
         ("counter_unit", unit.as_ref().into()),
         ("counter_volume", volume),
         ("ha_epoch", (*epoch).into()),
-        ("ha_observer", observer.as_str().into()),
+        ("ha_observer", reporter.as_str().into()),
         ("ha_path", path.into()),
         (proof::KEY, "".into()),
         ("ha_seq", (*seq).into()),
@@ -358,7 +358,7 @@ impl<K: AsRef<str>> Fields<K> {
         }
         let [
             Some(epoch),
-            Some(Value::Text(observer)),
+            Some(Value::Text(reporter)),
             Some(seq),
             Some(version),
         ] = values
@@ -370,7 +370,7 @@ impl<K: AsRef<str>> Fields<K> {
         if !is_supported {
             return Err(Refusal::UnsupportedVersion);
         }
-        if !is_host_name(&observer) {
+        if !is_host_name(&reporter) {
             return Err(Refusal::NotAHost);
         }
         let epoch = epoch.as_u64().ok_or(Refusal::BadIdentity)?;
@@ -379,7 +379,7 @@ impl<K: AsRef<str>> Fields<K> {
             return Err(Refusal::BadIdentity);
         };
         Ok(Some(Identity {
-            observer,
+            reporter,
             epoch,
             seq,
         }))

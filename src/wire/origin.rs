@@ -27,34 +27,34 @@ pub enum Via<'a> {
     Topic(&'a str),
 }
 
-/// Whether `observer` is authorised to report this reading. A host may report only on itself, except that the hosts in
+/// Whether `reporter` is authorised to report this reading. A host may report only on itself, except that the hosts in
 /// `probers` may report external probes of other hosts.
-pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet<String>) -> bool {
+pub(super) fn may_report(reporter: &str, received: &Received, probers: &BTreeSet<String>) -> bool {
     // A case-insensitive database treats `Storage_Connectivity` as the same meter.
     let meter = received.meter.name.to_ascii_lowercase();
     let resource = received.resource_id.as_str();
     let metadata = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
     match meters::properties(&meter).resource {
         // For example, `node-1` or `node-1/10.0.0.1`.
-        Resource::OwnHost => belongs_to(observer, resource, '/'),
+        Resource::OwnHost => belongs_to(reporter, resource, '/'),
         // For example, `node-1-fan_1`.
-        Resource::OwnSensor => belongs_to(observer, resource, '-'),
+        Resource::OwnSensor => belongs_to(reporter, resource, '-'),
         // The resource ID is the instance's UUID, so the metadata must name the host.
-        Resource::OwnInstance => metadata("host").and_then(Value::as_str) == Some(observer),
+        Resource::OwnInstance => metadata("host").and_then(Value::as_str) == Some(reporter),
         Resource::ProbedHost | Resource::ProbedNetwork => {
-            belongs_to(observer, resource, '/') || probers.contains(observer)
+            belongs_to(reporter, resource, '/') || probers.contains(reporter)
         }
         // Other meters, such as those of plug-ins, are restricted only if they name an instance's host.
         Resource::Other => match metadata(INSTANCE_HOST) {
-            Some(host) => host.as_str() == Some(observer),
+            Some(host) => host.as_str() == Some(reporter),
             None => true,
         },
     }
 }
 
-/// Whether a resource ID is the observer's name, alone or followed by `separator` and more.
-fn belongs_to(observer: &str, resource: &str, separator: char) -> bool {
-    let rest = resource.strip_prefix(observer);
+/// Whether a resource ID is the reporter's name, alone or followed by `separator` and more.
+fn belongs_to(reporter: &str, resource: &str, separator: char) -> bool {
+    let rest = resource.strip_prefix(reporter);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
 }
 
@@ -132,7 +132,7 @@ mod tests {
     fn senders_may_report_only_on_authorised_hosts() {
         let probers = BTreeSet::from(["c".to_owned()]);
         let of = |key: &'static str, host: &'static str| vec![(key, host)];
-        for (observer, meter, resource, metadata, expected) in [
+        for (reporter, meter, resource, metadata, expected) in [
             ("n", "storage_connectivity", "n", vec![], true),
             ("n", "storage_connectivity", "m", vec![], false),
             ("n", "Storage_Connectivity", "m", vec![], false),
@@ -185,8 +185,8 @@ mod tests {
             ("n", "of.a.plug.in", "whatever", vec![], true),
         ] {
             let received = received(meter, resource, &metadata);
-            let may = may_report(observer, &received, &probers);
-            assert_eq!(may, expected, "{observer} {meter} {resource} {metadata:?}");
+            let may = may_report(reporter, &received, &probers);
+            assert_eq!(may, expected, "{reporter} {meter} {resource} {metadata:?}");
         }
     }
 

@@ -74,9 +74,9 @@ refusals! {
     BadField(&'static str: "…"), "bad_field", "the message's {0} is invalid";
     /// A signed message has only some of the identity fields, or invalid values in them.
     BadIdentity, "bad_identity", "the message's ha_observer, ha_epoch, ha_seq or ha_v is missing or invalid";
-    /// The observer's name is not a valid host name, or is a generic one such as `localhost`.
+    /// The reporter's name is not a valid host name, or is a generic one such as `localhost`.
     NotAHost, "not_a_host", "the sender's host name is invalid or not unique, such as localhost";
-    /// The observer's epoch is in the future by the collector's clock.
+    /// The reporter's epoch is in the future by the collector's clock.
     EpochAhead, "epoch_ahead",
         "the agent's start time (epoch) is in the future: check the clocks of the sender and this collector";
     /// A signed message's version is not a positive integer.
@@ -85,20 +85,20 @@ refusals! {
     NotJson, "not_json", "the AMQP body is not JSON";
     /// An AMQP body is not a notification: it has no payload, or an unsupported envelope version.
     NotAnEnvelope, "not_an_envelope", "the AMQP body is not an oslo.messaging version 2 notification";
-    /// The MAC does not match the observer's key.
+    /// The MAC does not match the reporter's key.
     BadProof, "bad_proof", "the message's MAC (ha_proof) is invalid: check the sender's host key";
-    /// The message names an observer but has no MAC.
+    /// The message names a reporter but has no MAC.
     NoProof, "no_proof",
         "the message has no MAC (ha_proof): upgrade the outdated agent that sent it";
-    /// The MAC uses the shared key, which any host can derive, although the observer has its own key. A collector that
+    /// The MAC uses the shared key, which any host can derive, although the reporter has its own key. A collector that
     /// uses host keys also rejects all shared-key MACs until it has loaded the list of hosts with their own keys.
     SharedProof, "shared_proof",
         "the message is authenticated with the shared secret, but its sender must use a host key";
-    /// The MAC's key number is unknown for this observer.
+    /// The MAC's key number is unknown for this reporter.
     UnknownKey, "unknown_key", "the message is authenticated with an unknown host key";
     /// The MAC uses a retired key.
     ExpiredKey, "expired_key", "the message is authenticated with a retired host key";
-    /// The message reports on another host, and its observer is not authorised to probe other hosts.
+    /// The message reports on another host, and its reporter is not authorised to probe other hosts.
     WrongHost, "wrong_host", "the message reports on another host, but its sender is not in [collector] observers";
     /// The path named in the message differs from the path on which the message arrived.
     OtherPath, "other_path", "the message arrived at a different address or topic than it was published to: behind NAT or a virtual IP, set [collector] accept_paths";

@@ -1,7 +1,7 @@
 //! Verifies a received message: its signature, per-host authentication code, sender's rights, epoch (run ID) and time.
 //!
 //! A message has up to two layers of authentication. Ceilometer's signature uses the secret that the whole fleet
-//! shares. The message authentication code (MAC, called "proof" in identifiers) uses the key of the observer, which is
+//! shares. The message authentication code (MAC, called "proof" in identifiers) uses the key of the reporter, which is
 //! the host that took the reading. That key is either derived from the shared secret, in which case it has the number
 //! 0, or issued to that host alone. A host that has used an issued key is a key owner, and may no longer use the
 //! derived key, which any other host could compute.
@@ -34,7 +34,7 @@ const OWNERS_MAX: usize = 65_536;
 pub struct VerifierRules {
     /// The issued host keys. If there are none, every host may report on every other host.
     pub keys: KeyRing,
-    /// Whether every observer must authenticate with its own host key.
+    /// Whether every reporter must authenticate with its own host key.
     pub require_proof: bool,
     /// Hosts that may report external probes of other hosts.
     pub observers: BTreeSet<String>,
@@ -57,7 +57,7 @@ pub struct Verifier {
     key_owners: KeyOwners,
 }
 
-/// Called with the observer, if any, of each message that is signed with the secondary secret.
+/// Called with the reporter, if any, of each message that is signed with the secondary secret.
 type OnUse = fn(Option<&str>);
 
 /// A shared secret and the cache of host keys derived from it. The primary and secondary secrets have separate caches,
@@ -115,45 +115,45 @@ impl Verifier {
     /// The signature is checked first, for two reasons. Only senders with the shared secret can then trigger key
     /// derivation. And a sender without the secret can be distinguished from a host that impersonates another host.
     ///
-    /// A message that names an observer must also have a MAC, because a signature remains valid if the boundaries
+    /// A message that names a reporter must also have a MAC, because a signature remains valid if the boundaries
     /// between a message's entries are moved.
     pub(super) fn authenticate_message<K: AsRef<str>>(
         &self,
         message: &[(K, Value)],
     ) -> Result<Proof, Refusal> {
         let shared_secret = self.verify_signature(message)?;
-        // A plain Ceilometer message names no observer, and has only the signature.
-        let Some(observer) = entry(message, "ha_observer") else {
+        // A plain Ceilometer message names no reporter, and has only the signature.
+        let Some(reporter) = entry(message, "ha_observer") else {
             return Ok(Proof::SharedSecret);
         };
-        let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
+        let reporter = reporter.as_str().ok_or(Refusal::BadIdentity)?;
         let claimed = match entry(message, proof::KEY).and_then(Value::as_str) {
             None | Some("") => return Err(Refusal::NoProof),
             Some(text) => ClaimedMac::parse(text).ok_or(Refusal::BadProof)?,
         };
         let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
-        self.verify_mac(shared_secret, observer, claimed.key_number, is_valid_for)?;
-        self.accept_key(observer, claimed.key_number)
+        self.verify_mac(shared_secret, reporter, claimed.key_number, is_valid_for)?;
+        self.accept_key(reporter, claimed.key_number)
     }
 
     /// Authenticates a compact frame, which has a MAC but no Ceilometer signature. `number` is the key number in the
     /// frame's header, and `is_valid_for` checks the frame's MAC against a key.
     pub(super) fn authenticate_frame(
         &self,
-        observer: &str,
+        reporter: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<Proof, Refusal> {
-        let primary_result = self.verify_frame_mac(&self.primary, observer, number, &is_valid_for);
+        let primary_result = self.verify_frame_mac(&self.primary, reporter, number, &is_valid_for);
         if primary_result == Err(Refusal::BadSignature)
             && let Some((secondary, on_use)) = &self.secondary
         {
-            self.verify_frame_mac(secondary, observer, number, &is_valid_for)?;
-            on_use(Some(observer));
+            self.verify_frame_mac(secondary, reporter, number, &is_valid_for)?;
+            on_use(Some(reporter));
         } else {
             primary_result?;
         }
-        self.accept_key(observer, number)
+        self.accept_key(reporter, number)
     }
 
     /// Like [`Verifier::verify_mac`], but reports a wrong MAC under the derived key as a bad signature. The sender then
@@ -161,11 +161,11 @@ impl Verifier {
     fn verify_frame_mac(
         &self,
         shared_secret: &SharedSecret,
-        observer: &str,
+        reporter: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<(), Refusal> {
-        match self.verify_mac(shared_secret, observer, number, is_valid_for) {
+        match self.verify_mac(shared_secret, reporter, number, is_valid_for) {
             Err(Refusal::BadProof) if number == keys::SHARED_KEY_NUMBER => {
                 Err(Refusal::BadSignature)
             }
@@ -175,9 +175,9 @@ impl Verifier {
 
     /// Accepts a host whose MAC was verified with the key of this number. The derived key is refused if the host must
     /// use its own key.
-    fn accept_key(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
+    fn accept_key(&self, reporter: &str, number: u32) -> Result<Proof, Refusal> {
         match number {
-            keys::SHARED_KEY_NUMBER if self.must_use_host_key(observer) => {
+            keys::SHARED_KEY_NUMBER if self.must_use_host_key(reporter) => {
                 Err(Refusal::SharedProof)
             }
             keys::SHARED_KEY_NUMBER => Ok(Proof::SharedSecret),
@@ -185,27 +185,27 @@ impl Verifier {
         }
     }
 
-    /// Verifies a MAC with the observer's key of this number. On success, the key is cached, and the observer is
+    /// Verifies a MAC with the reporter's key of this number. On success, the key is cached, and the reporter is
     /// remembered as a key owner if the key was issued to it.
     fn verify_mac(
         &self,
         shared_secret: &SharedSecret,
-        observer: &str,
+        reporter: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<(), Refusal> {
-        if self.rules.keys.is_retired(observer, number) {
+        if self.rules.keys.is_retired(reporter, number) {
             return Err(Refusal::ExpiredKey);
         }
-        match shared_secret.check_with_cached_key(observer, number, &is_valid_for) {
+        match shared_secret.check_with_cached_key(reporter, number, &is_valid_for) {
             CacheCheck::Valid => return Ok(()),
             CacheCheck::Invalid => return Err(Refusal::BadProof),
             CacheCheck::NotCached => {}
         }
         let key = if number == keys::SHARED_KEY_NUMBER {
-            HostKey::shared(&shared_secret.secret, observer).ok_or(Refusal::BadProof)?
+            HostKey::shared(&shared_secret.secret, reporter).ok_or(Refusal::BadProof)?
         } else {
-            let issued = self.rules.keys.find(observer, number);
+            let issued = self.rules.keys.find(reporter, number);
             issued.ok_or(Refusal::UnknownKey)?
         };
         if !is_valid_for(&key) {
@@ -213,20 +213,20 @@ impl Verifier {
         }
         // Remember nothing about the sender until its MAC has been verified.
         if number != keys::SHARED_KEY_NUMBER {
-            self.key_owners.add([observer]);
+            self.key_owners.add([reporter]);
         }
         shared_secret.cache_key(key);
         Ok(())
     }
 
-    /// Whether an observer must use an issued host key instead of the shared secret. This is the case if the
-    /// configuration requires host keys, or if the observer is known to own one. While keys have been issued but the
+    /// Whether a reporter must use an issued host key instead of the shared secret. This is the case if the
+    /// configuration requires host keys, or if the reporter is known to own one. While keys have been issued but the
     /// list of owners has not been loaded from the database, any host might be an owner, so every host is treated as
     /// one.
-    fn must_use_host_key(&self, observer: &str) -> bool {
+    fn must_use_host_key(&self, reporter: &str) -> bool {
         let rules = &*self.rules;
         let are_owners_unknown = !rules.keys.is_empty() && !self.key_owners.are_loaded();
-        rules.require_proof || are_owners_unknown || self.key_owners.contains_host(observer)
+        rules.require_proof || are_owners_unknown || self.key_owners.contains_host(reporter)
     }
 
     /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
@@ -247,7 +247,7 @@ impl Verifier {
         }
         // Without host keys, any host can authenticate as any other, so restricting its reports would gain nothing.
         let uses_host_keys = rules.require_proof || !rules.keys.is_empty();
-        if uses_host_keys && !origin::may_report(&identity.observer, received, &rules.observers) {
+        if uses_host_keys && !origin::may_report(&identity.reporter, received, &rules.observers) {
             return Err(Refusal::WrongHost);
         }
         Ok(())
@@ -306,15 +306,15 @@ impl SharedSecret {
         }
     }
 
-    /// Verifies the MAC with a cached key, if the cache holds the observer's key of this number.
+    /// Verifies the MAC with a cached key, if the cache holds the reporter's key of this number.
     fn check_with_cached_key(
         &self,
-        observer: &str,
+        reporter: &str,
         number: u32,
         is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> CacheCheck {
         let key_cache = self.key_cache.read();
-        let Some(key) = key_cache.get(observer).filter(|key| key.number() == number) else {
+        let Some(key) = key_cache.get(reporter).filter(|key| key.number() == number) else {
             return CacheCheck::NotCached;
         };
         if is_valid_for(key) {

@@ -103,7 +103,7 @@ fn reading() -> impl Strategy<Value = Reading> {
         let at = UtcTime::from_unix_micros(micros);
         Reading {
             identity: Identity {
-                observer: "node-1".to_owned(),
+                reporter: "node-1".to_owned(),
                 epoch,
                 seq,
             },

@@ -441,7 +441,7 @@ impl Lock {
 pub fn reading(observer: &str, seq: u64) -> Reading {
     Reading {
         identity: Identity {
-            observer: observer.to_owned(),
+            reporter: observer.to_owned(),
             epoch: EPOCH,
             seq,
         },

@@ -340,7 +340,7 @@ pub fn reading(seq: u64) -> Received {
 pub fn reading_of(observer: &str, epoch: u64, seq: u64) -> Received {
     Received {
         identity: Some(Identity {
-            observer: observer.to_owned(),
+            reporter: observer.to_owned(),
             epoch,
             seq,
         }),

@@ -9,7 +9,7 @@ use sha2::Sha256;
 
 const KEY: [u8; 32] = [7; 32];
 
-/// A frame header with the marker, the version, key number 1 and the observer `node-1`.
+/// A frame header with the marker, the version, key number 1 and the reporter `node-1`.
 const HEADER: &[u8] = b"\xc1\x01\x01\x33node-1";
 
 /// Uses the input as the middle of a frame: everything after `HEADER` and before the MAC.
@@ -34,7 +34,7 @@ pub(super) fn frame(bytes: &[u8]) {
     assert!(readings.len() + refusals.len() <= 256);
     for reading in &readings {
         let identity = reading.identity.as_ref().unwrap();
-        assert!(identity.observer == "node-1" && is_host_name(&identity.observer));
+        assert!(identity.reporter == "node-1" && is_host_name(&identity.reporter));
         assert!(identity.seq > 0 && reading.volume.is_some() && reading.timestamp.is_some());
         assert!(reading.metadata.as_map().is_some());
     }

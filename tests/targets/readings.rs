@@ -158,7 +158,7 @@ fn altered(signature: &str) -> String {
 
 fn check_received(message: &Received) {
     if let Some(identity) = &message.identity {
-        assert!(identity.seq > 0 && is_host_name(&identity.observer));
+        assert!(identity.seq > 0 && is_host_name(&identity.reporter));
     }
     assert_eq!(message.signature.len(), 64);
     if let Some(time) = message.timestamp {
@@ -372,7 +372,7 @@ fn sample(metadata: Metadata) -> Sample {
 fn reading(sample: Sample) -> Reading {
     Reading {
         identity: Identity {
-            observer: "node-1".to_owned(),
+            reporter: "node-1".to_owned(),
             epoch: 7,
             seq: 9,
         },

@@ -11,11 +11,11 @@ use ha_model::{ClockOff, Identity, Standing};
 
 use super::ttl_map::TtlMap;
 
-/// Maximum number of observers with clock skew that are tracked. A fleet should have far fewer. Skewed readings from
-/// additional observers are counted but not logged individually.
+/// Maximum number of reporters with clock skew that are tracked. A fleet should have far fewer. Skewed readings from
+/// additional reporters are counted but not logged individually.
 const CLOCKS_MAX: usize = 1024;
 
-/// How long an observer is reported as skewed after it sent a reading with a skewed timestamp. This is long enough for
+/// How long a reporter is reported as skewed after it sent a reading with a skewed timestamp. This is long enough for
 /// the reading to be stored.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
@@ -25,48 +25,48 @@ const BEHIND_MESSAGE: &str = "the host's readings are too old to update its curr
 const AHEAD_MESSAGE: &str = "the host's readings are dated in the future and do not update its current state: \
                              its clock is ahead; check NTP";
 
-/// Tracks the observers with clock skew.
+/// Tracks the reporters with clock skew.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
-    /// For each skewed observer, the direction of the skew and the epoch.
+    /// For each skewed reporter, the direction of the skew and the epoch.
     skewed: TtlMap<(Standing, u64), CLOCKS_MAX>,
 }
 
 impl Clocks {
     /// Records the result of a reading's timestamp check (`standing`). Returns a log message if the result differs from
-    /// that of the observer's previous reading.
+    /// that of the reporter's previous reading.
     pub(crate) fn record_timestamp_check(
         &mut self,
         identity: &Identity,
         standing: Standing,
         now: Instant,
     ) -> Option<&'static str> {
-        let observer = &identity.observer;
+        let reporter = &identity.reporter;
         match standing {
             Standing::Live => {
-                let was_skewed = self.skewed.forget(observer);
+                let was_skewed = self.skewed.forget(reporter);
                 was_skewed.then_some(RECOVERED_MESSAGE)
             }
             // A reading from a backlog is old because it was queued, which is no evidence of clock skew.
             Standing::Backlog => None,
             Standing::Ancient => {
-                let is_new = self.skewed.note(observer, (standing, identity.epoch), now);
+                let is_new = self.skewed.note(reporter, (standing, identity.epoch), now);
                 is_new.then_some(BEHIND_MESSAGE)
             }
             Standing::Future => {
-                let is_new = self.skewed.note(observer, (standing, identity.epoch), now);
+                let is_new = self.skewed.note(reporter, (standing, identity.epoch), now);
                 is_new.then_some(AHEAD_MESSAGE)
             }
         }
     }
 
-    /// The observers that sent a reading with a skewed timestamp in the last few seconds.
+    /// The reporters that sent a reading with a skewed timestamp in the last few seconds.
     pub(crate) fn recently_skewed(&self, now: Instant) -> Vec<ClockOff> {
         let mut recent = Vec::new();
-        for (observer, &(_, epoch), age) in self.skewed.all(now) {
+        for (reporter, &(_, epoch), age) in self.skewed.all(now) {
             if age < REPORTED_FOR {
                 recent.push(ClockOff {
-                    observer: observer.to_owned(),
+                    reporter: reporter.to_owned(),
                     epoch,
                     age,
                 });
@@ -107,9 +107,9 @@ mod tests {
     use super::super::ttl_map::TTL;
     use super::*;
 
-    fn identity_of(observer: &str, seq: u64) -> Identity {
+    fn identity_of(reporter: &str, seq: u64) -> Identity {
         Identity {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             epoch: 1,
             seq,
         }
@@ -139,7 +139,7 @@ mod tests {
         clocks.record_timestamp_check(&identity_of("right", 1), Live, began);
         let later = began + Duration::from_secs(2);
         let named = ClockOff {
-            observer: "n".to_owned(),
+            reporter: "n".to_owned(),
             epoch: 1,
             age: later - began,
         };

@@ -33,11 +33,11 @@ const DRIFT_MAX: Micros = 1_000_000;
 /// one agent may number simultaneous readings in either order.
 const REORDER_TOLERANCE: Micros = 100_000;
 
-/// Maximum number of observers whose clocks are tracked, at about 150 bytes each. If the limit is exceeded, all offsets
+/// Maximum number of reporters whose clocks are tracked, at about 150 bytes each. If the limit is exceeded, all offsets
 /// are discarded. Readings are then dated by their arrival time until the offsets have been estimated again.
-const OBSERVERS_MAX: usize = 65_536;
+const REPORTERS_MAX: usize = 65_536;
 
-/// Maximum number of epochs tracked per observer. Several are needed because two agents with the same host name have
+/// Maximum number of epochs tracked per reporter. Several are needed because two agents with the same host name have
 /// different epochs. The oldest epochs are dropped first.
 const EPOCHS_MAX: usize = 4;
 
@@ -66,7 +66,7 @@ impl ClockSource {
         } else {
             return None;
         };
-        (message.resource_id == identity.observer).then_some(source)
+        (message.resource_id == identity.reporter).then_some(source)
     }
 }
 
@@ -98,7 +98,7 @@ impl<'a> LiveReading<'a> {
 pub(crate) struct Delays {
     /// The zero point of all monotonic times in this module: when the first message was processed.
     origin: Option<Instant>,
-    /// Each observer's clock estimates, sorted by epoch. An observer usually has only one.
+    /// Each reporter's clock estimates, sorted by epoch. A reporter usually has only one.
     clocks: HashMap<String, Vec<ClockEstimate>>,
 }
 
@@ -178,7 +178,7 @@ impl Delays {
             observed_at,
             source,
         };
-        self.merge_estimate(&reading.identity.observer, estimate);
+        self.merge_estimate(&reading.identity.reporter, estimate);
     }
 
     /// The transit delay of a reading. Zero if its sender's clock offset is unknown.
@@ -192,21 +192,21 @@ impl Delays {
     }
 
     fn clock_of(&self, identity: &Identity) -> Option<&ClockEstimate> {
-        let clocks = self.clocks.get(&identity.observer)?;
+        let clocks = self.clocks.get(&identity.reporter)?;
         clocks.iter().find(|clock| clock.epoch == identity.epoch)
     }
 
-    /// Merges the estimate from one reading into the estimate of the same observer and epoch.
-    fn merge_estimate(&mut self, observer: &str, estimate: ClockEstimate) {
+    /// Merges the estimate from one reading into the estimate of the same reporter and epoch.
+    fn merge_estimate(&mut self, reporter: &str, estimate: ClockEstimate) {
         // The entry API would copy the name for every reading.
-        if !self.clocks.contains_key(observer) {
-            if self.clocks.len() >= OBSERVERS_MAX {
+        if !self.clocks.contains_key(reporter) {
+            if self.clocks.len() >= REPORTERS_MAX {
                 self.clocks.clear();
             }
             self.clocks
-                .insert(observer.to_owned(), Vec::with_capacity(1));
+                .insert(reporter.to_owned(), Vec::with_capacity(1));
         }
-        let Some(clocks) = self.clocks.get_mut(observer) else {
+        let Some(clocks) = self.clocks.get_mut(reporter) else {
             return;
         };
         match clocks.binary_search_by_key(&estimate.epoch, |clock| clock.epoch) {
@@ -272,7 +272,7 @@ mod tests {
     fn message(meter: &str, epoch: u64, seq: u64, observed: i64) -> Received {
         Received {
             identity: Some(Identity {
-                observer: "n".into(),
+                reporter: "n".into(),
                 epoch,
                 seq,
             }),
@@ -414,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn tracked_observers_and_epochs_are_bounded() {
+    fn tracked_reporters_and_epochs_are_bounded() {
         let mut delays = Delays::default();
-        for number in 0..=OBSERVERS_MAX {
+        for number in 0..=REPORTERS_MAX {
             let mut message = message(BEAT, 1, 1, 0);
             message.resource_id = number.to_string();
-            message.identity.as_mut().unwrap().observer = number.to_string();
+            message.identity.as_mut().unwrap().reporter = number.to_string();
             delays.backdate(&mut message, clock::now(), UtcTime::from_unix_micros(0));
         }
         assert_eq!(delays.clocks.len(), 1);

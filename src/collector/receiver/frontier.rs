@@ -57,11 +57,11 @@ impl<'a> Frontier<'a> {
         let mut frontier = Frontier::default();
         for message in messages {
             if let Some(identity) = live_identity(message) {
-                frontier.advance(&identity.observer, Position::of_reading(identity));
+                frontier.advance(&identity.reporter, Position::of_reading(identity));
             }
         }
         for frame in frames {
-            frontier.advance(&frame.observer, Position::of_frame(frame));
+            frontier.advance(&frame.reporter, Position::of_frame(frame));
         }
         frontier
     }
@@ -73,7 +73,7 @@ impl<'a> Frontier<'a> {
 
     /// Whether the batch has a newer reading of the frame's host.
     pub(super) fn overtakes_frame(&self, frame: &RepeatedFrame) -> bool {
-        self.overtakes(&frame.observer, Position::of_frame(frame))
+        self.overtakes(&frame.reporter, Position::of_frame(frame))
     }
 
     /// Whether the message is live, and the batch has a newer reading of its host.
@@ -81,7 +81,7 @@ impl<'a> Frontier<'a> {
         let Some(identity) = live_identity(message) else {
             return false;
         };
-        self.overtakes(&identity.observer, Position::of_reading(identity))
+        self.overtakes(&identity.reporter, Position::of_reading(identity))
     }
 
     fn overtakes(&self, host: &str, position: Position) -> bool {

@@ -117,7 +117,7 @@ impl ReceiverHealth {
             .clocks
             .record_timestamp_check(identity, standing, now);
         if let Some(warning) = change {
-            tracing::warn!(observer = identity.observer, %observed, "{warning}");
+            tracing::warn!(observer = identity.reporter, %observed, "{warning}");
         }
     }
 
@@ -129,7 +129,7 @@ impl ReceiverHealth {
             .clocks
             .record_timestamp_check(identity, Standing::Live, now);
         if let Some(warning) = change {
-            tracing::warn!(observer = identity.observer, "{warning}");
+            tracing::warn!(observer = identity.reporter, "{warning}");
         }
     }
 
@@ -156,7 +156,7 @@ impl ReceiverHealth {
         self.0.lock().refused.recent(now)
     }
 
-    /// The observers that sent a reading with a skewed timestamp in the last few seconds.
+    /// The reporters that sent a reading with a skewed timestamp in the last few seconds.
     pub(crate) fn clocks_off(&self, now: Instant) -> Vec<ClockOff> {
         self.0.lock().clocks.recently_skewed(now)
     }

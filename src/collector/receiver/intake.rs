@@ -315,8 +315,8 @@ impl Inlet {
         let senders = &self.0.senders;
         let mut without_room = Vec::new();
         for frame in frames {
-            let host = senders.host(&frame.observer);
-            let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
+            let host = senders.host(&frame.reporter);
+            let sender = senders.of_reporter(Some(&frame.reporter), frame.proof, from);
             let queued = QueuedFrame {
                 frame,
                 sender,
@@ -336,8 +336,8 @@ impl Inlet {
     }
 
     /// Marks a host's queued repeated frames as urgent, so that they are stored without delay.
-    pub(super) fn mark_urgent(&self, observer: &str, now: Instant) {
-        let host = self.0.senders.host(observer);
+    pub(super) fn mark_urgent(&self, reporter: &str, now: Instant) {
+        let host = self.0.senders.host(reporter);
         self.0
             .with_repeats(|repeats| repeats.mark_urgent(host, now));
     }
@@ -574,7 +574,7 @@ mod tests {
     fn message(seq: u64) -> Received {
         Received {
             identity: Some(Identity {
-                observer: "o".into(),
+                reporter: "o".into(),
                 epoch: 1,
                 seq,
             }),

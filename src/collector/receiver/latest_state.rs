@@ -27,7 +27,7 @@ pub(crate) struct Arrived {
     pub(crate) receipt: Option<Receipt>,
 }
 
-/// Identifies a state: observer, meter and resource.
+/// Identifies a state: reporter, meter and resource.
 type StateKey = (String, String, String);
 
 /// The newest reading of each state, among the readings that were not queued as history. They are grouped by sender.
@@ -188,7 +188,7 @@ impl OverflowStates {
 }
 
 /// Splits readings into two lists: the newest reading of each state, and the older readings. The first list includes
-/// copies of the newest reading that arrived by other paths. It is grouped by observer, so that the results of one poll
+/// copies of the newest reading that arrived by other paths. It is grouped by reporter, so that the results of one poll
 /// are stored together. Messages that can't update a state are omitted.
 pub(crate) fn newest_of<'m>(
     messages: impl IntoIterator<Item = &'m Arc<Received>>,
@@ -196,9 +196,9 @@ pub(crate) fn newest_of<'m>(
     let mut states: HashMap<(&str, &str, &str), Vec<&'m Arc<Received>>> = HashMap::new();
     for message in messages {
         if let Some(identity) = live_identity(message) {
-            let observer = identity.observer.as_str();
+            let reporter = identity.reporter.as_str();
             let meter = message.meter.name.as_str();
-            let state = states.entry((observer, meter, message.resource_id.as_str()));
+            let state = states.entry((reporter, meter, message.resource_id.as_str()));
             state.or_default().push(message);
         }
     }
@@ -214,7 +214,7 @@ pub(crate) fn newest_of<'m>(
             }
         }
     }
-    newest.sort_unstable_by(|a, b| observer_of(a).cmp(&observer_of(b)));
+    newest.sort_unstable_by(|a, b| reporter_of(a).cmp(&reporter_of(b)));
     (newest, older)
 }
 
@@ -222,15 +222,15 @@ pub(crate) fn newest_of<'m>(
 fn state_key(message: &Received) -> Option<StateKey> {
     let identity = live_identity(message)?;
     Some((
-        identity.observer.clone(),
+        identity.reporter.clone(),
         message.meter.name.clone(),
         message.resource_id.clone(),
     ))
 }
 
-fn observer_of(message: &Received) -> Option<&str> {
+fn reporter_of(message: &Received) -> Option<&str> {
     let identity = message.identity.as_ref();
-    identity.map(|identity| identity.observer.as_str())
+    identity.map(|identity| identity.reporter.as_str())
 }
 
 /// The identity of a reading that can update a state. `None` for messages without an identity, and for those that are
@@ -242,7 +242,7 @@ pub(super) fn live_identity(message: &Received) -> Option<&Identity> {
     message.identity.as_ref()
 }
 
-/// The sort key of one observer's readings: epoch and sequence number.
+/// The sort key of one reporter's readings: epoch and sequence number.
 fn sort_key(message: &Received) -> Option<(u64, u64)> {
     let identity = message.identity.as_ref();
     identity.map(|identity| (identity.epoch, identity.seq))
@@ -257,11 +257,11 @@ mod tests {
 
     use super::*;
 
-    /// Builds a message whose observer, meter and resource are the three low bits of `key`.
+    /// Builds a message whose reporter, meter and resource are the three low bits of `key`.
     fn message(key: u8, epoch: u64, seq: u64, path: u8, numbered: bool) -> Arc<Received> {
         Arc::new(Received {
             identity: numbered.then(|| Identity {
-                observer: (key & 1).to_string(),
+                reporter: (key & 1).to_string(),
                 epoch,
                 seq,
             }),
@@ -309,7 +309,7 @@ mod tests {
             let mut found: BTreeMap<u8, (u64, u64, BTreeSet<u8>)> = BTreeMap::new();
             for newest in newest_of(&sent).0 {
                 let identity = newest.identity.as_ref().unwrap();
-                let bits = [&identity.observer, &newest.meter.name, &newest.resource_id];
+                let bits = [&identity.reporter, &newest.meter.name, &newest.resource_id];
                 let key = bits.map(|bit| bit.parse::<u8>().unwrap()).iter().sum();
                 let (epoch, seq, paths) = found.entry(key).or_default();
                 *epoch = identity.epoch;

@@ -48,7 +48,7 @@ pub(super) struct QueuedFrame {
     pub(super) frame: RepeatedFrame,
     /// The sender whose share of the capacity the frame uses.
     pub(super) sender: Sender,
-    /// A hash of the frame's observer.
+    /// A hash of the frame's reporter.
     pub(super) host: u64,
     pub(super) at: Instant,
 }
@@ -282,7 +282,7 @@ mod tests {
         };
         let frame = RepeatedFrame {
             datagram: Box::new([0; 200]),
-            observer: host.to_string(),
+            reporter: host.to_string(),
             epoch: 1,
             path: String::new(),
             proof: Proof::SharedSecret,
@@ -302,7 +302,7 @@ mod tests {
             .take_batch(false, now)
             .into_iter()
             .flat_map(|batch| batch.frames);
-        frames.map(|frame| frame.observer).collect()
+        frames.map(|frame| frame.reporter).collect()
     }
 
     #[test]

@@ -17,27 +17,27 @@ pub(super) struct Senders(RandomState);
 impl Senders {
     /// Returns the sender whose sub-queue a message goes to. With the shared secret any host can claim any name, so
     /// such messages are attributed to their source address. Messages from RabbitMQ have no source address and are
-    /// attributed to their observer.
+    /// attributed to their reporter.
     pub(super) fn of(&self, message: &Received, from: Option<IpAddr>) -> Sender {
-        let observer = message.identity.as_ref().map(|identity| &identity.observer);
-        self.of_observer(observer.map(String::as_str), message.evidence.proof, from)
+        let reporter = message.identity.as_ref().map(|identity| &identity.reporter);
+        self.of_reporter(reporter.map(String::as_str), message.evidence.proof, from)
     }
 
-    pub(super) fn of_observer(
+    pub(super) fn of_reporter(
         &self,
-        observer: Option<&str>,
+        reporter: Option<&str>,
         proof: Proof,
         from: Option<IpAddr>,
     ) -> Sender {
         match (proof, from) {
             (Proof::SharedSecret, Some(from)) => self.of_address(from),
-            (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
+            (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(reporter),
         }
     }
 
     /// A hash of a host's name.
-    pub(super) fn host(&self, observer: &str) -> u64 {
-        self.0.hash_one(observer)
+    pub(super) fn host(&self, reporter: &str) -> u64 {
+        self.0.hash_one(reporter)
     }
 
     /// The sender of an unverified datagram. IPv6 addresses are grouped by /64 prefix, because a single interface can

@@ -19,7 +19,7 @@ const EPOCH: &str = "epoch";
 /// Assigns sequence numbers to all of an agent's readings. They start at 1 in each epoch and are never reused.
 #[derive(Debug)]
 pub struct Emitter {
-    observer: String,
+    reporter: String,
     state: Mutex<State>,
 }
 
@@ -34,9 +34,9 @@ struct State {
 
 impl Emitter {
     /// Creates an emitter that starts in `epoch`. `tags` are added to every reading's metadata.
-    pub fn new(observer: &str, epoch: u64, tags: Metadata) -> Self {
+    pub fn new(reporter: &str, epoch: u64, tags: Metadata) -> Self {
         Emitter {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             state: Mutex::new(State {
                 epoch,
                 last_seq: 0,
@@ -112,7 +112,7 @@ impl Emitter {
             sample.metadata.insert(EPOCH.to_owned(), epoch);
         }
         let identity = Identity {
-            observer: self.observer.clone(),
+            reporter: self.reporter.clone(),
             epoch: state.epoch,
             seq,
         };
@@ -231,7 +231,7 @@ mod tests {
     fn message_ids_are_deterministic_uuids_that_differ_between_readings() {
         let of = |epoch, seq| {
             Identity::message_id(&Identity {
-                observer: "n".into(),
+                reporter: "n".into(),
                 epoch,
                 seq,
             })

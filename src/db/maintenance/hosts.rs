@@ -56,7 +56,7 @@ pub enum Forgetting {
     /// Nothing was changed, because the host reported or was probed recently.
     HeardLately {
         /// The agent that reported: the host's own, or one that probes it.
-        observer: String,
+        reporter: String,
         /// The age of that report.
         age_seconds: f64,
     },
@@ -79,7 +79,7 @@ pub struct Forgotten {
     /// The host's instance polling rounds.
     pub rounds: u64,
     /// The host's rows in `ha_observer`.
-    pub observers: u64,
+    pub reporters: u64,
     /// The age of the newest stored reading from or about the host.
     pub last_heard_seconds: f64,
 }
@@ -127,7 +127,7 @@ pub struct Reset {
     pub states: u64,
 }
 
-/// The stored progress of one epoch of an observer.
+/// The stored progress of one epoch of a reporter.
 #[derive(Debug, Clone, Copy, Default)]
 struct KnownEpoch {
     /// The highest sequence number in the deduplication records or in current state.
@@ -160,9 +160,9 @@ impl Retirement {
 
 /// What current state holds about a host.
 struct HostRecords {
-    /// The observer that last reported for or about the host, and when. None if the host is unknown.
+    /// The reporter that last reported for or about the host, and when. None if the host is unknown.
     last_seen: Option<(String, i64)>,
-    /// The states in which an observer, possibly the host itself, reports on the host.
+    /// The states in which a reporter, possibly the host itself, reports on the host.
     probes: Vec<Probe>,
     /// The known names, from which similar ones are suggested if the host is unknown.
     known_names: BTreeSet<String>,
@@ -170,7 +170,7 @@ struct HostRecords {
 
 /// The key of a state that holds a probe result.
 struct Probe {
-    observer: String,
+    reporter: String,
     meter: String,
     resource_id: String,
 }
@@ -183,14 +183,14 @@ impl Transaction {
         force: bool,
     ) -> Result<Forgetting, StoreError> {
         let records = self.find_host_records(host).await?;
-        let Some((observer, seen_at)) = records.last_seen else {
+        let Some((reporter, seen_at)) = records.last_seen else {
             let nearest = similar_names(host, &records.known_names);
             return Ok(Forgetting::Unknown { nearest });
         };
         let age_seconds = self.age_in_seconds(seen_at);
         if age_seconds < RECENTLY_SEEN_SECONDS && !force {
             return Ok(Forgetting::HeardLately {
-                observer,
+                reporter,
                 age_seconds,
             });
         }
@@ -218,12 +218,12 @@ impl Transaction {
         };
         // Collectors skip storing unchanged readings that are registered in `ha_steady`, and so assume that their
         // states exist. The probes' states are deleted below, so close their observers' registrations.
-        let observers = distinct(probes.iter().map(|probe| probe.observer.as_str()));
-        self.close_registrations_of(&observers).await?;
+        let reporters = distinct(probes.iter().map(|probe| probe.reporter.as_str()));
+        self.close_registrations_of(&reporters).await?;
         // The probes include those of the host by itself. Those are deleted and counted here, and not again below.
         for probe in probes {
             let deleted = self.delete_probe(probe).await?;
-            if probe.observer == host {
+            if probe.reporter == host {
                 forgotten.states += deleted;
             } else {
                 forgotten.states_of_others += deleted;
@@ -232,7 +232,7 @@ impl Transaction {
         forgotten.states += self.delete_from("ha_state_stored", host).await?;
         forgotten.paths = self.delete_from("ha_path_stored", host).await?;
         forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
-        forgotten.observers = self.delete_from("ha_observer_stored", host).await?;
+        forgotten.reporters = self.delete_from("ha_observer_stored", host).await?;
         for table in ["ha_round", "ha_liveness", "ha_maintenance", "ha_host_alias"] {
             self.delete_from(table, host).await?;
         }
@@ -241,12 +241,12 @@ impl Transaction {
 
     /// Finds the states that report on a host, and when it was last seen.
     async fn find_host_records(&mut self, host: &str) -> Result<HostRecords, StoreError> {
-        // A sighting is an observer's name and the time of its report. Those of the host's own agent come first, and
+        // A sighting is a reporter's name and the time of its report. Those of the host's own agent come first, and
         // the loop below may add those of the observers that probe the host.
-        let mut sightings = self.known_observers().await?;
+        let mut sightings = self.known_reporters().await?;
         let mut known_names: BTreeSet<String> =
             sightings.iter().map(|(name, _)| name.clone()).collect();
-        sightings.retain(|(observer, _)| observer == host);
+        sightings.retain(|(reporter, _)| reporter == host);
 
         let text = format!(
             "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
@@ -262,8 +262,8 @@ impl Transaction {
         let has_agent = self.has_agent(host).await?;
 
         let mut probes = Vec::new();
-        for (observer, meter, resource_id, state_at, round_at) in rows {
-            let Some(probed) = probed_host::host_of(&observer, &meter, &resource_id) else {
+        for (reporter, meter, resource_id, state_at, round_at) in rows {
+            let Some(probed) = probed_host::host_of(&reporter, &meter, &resource_id) else {
                 continue;
             };
             if probed != host {
@@ -275,17 +275,17 @@ impl Transaction {
             if !has_agent {
                 // An unchanged probe result may have updated only its poll's row in `ha_round`, so take the later time.
                 let seen_at = state_at.max(round_at.unwrap_or(state_at));
-                sightings.push((observer.clone(), seen_at));
+                sightings.push((reporter.clone(), seen_at));
             }
             probes.push(Probe {
-                observer,
+                reporter,
                 meter,
                 resource_id,
             });
         }
         let last_seen = sightings
             .into_iter()
-            .max_by_key(|(observer, at)| (*at, observer.clone()));
+            .max_by_key(|(reporter, at)| (*at, reporter.clone()));
         Ok(HostRecords {
             last_seen,
             probes,
@@ -331,13 +331,13 @@ impl Transaction {
     async fn delete_probe(&mut self, probe: &Probe) -> Result<u64, StoreError> {
         let text =
             "DELETE FROM ha_state_stored WHERE observer = ? AND meter = ? AND resource_id = ?";
-        let values = values![&probe.observer, &probe.meter, &probe.resource_id];
+        let values = values![&probe.reporter, &probe.meter, &probe.resource_id];
         let operation = "failed to delete the host's current state";
         let done = self.session.run(operation, text, values).await?;
         Ok(done.changed)
     }
 
-    /// Makes an observer's most recently seen epoch the current one. Readings of its other epochs are stored only as
+    /// Makes a reporter's most recently seen epoch the current one. Readings of its other epochs are stored only as
     /// history from then on.
     pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
         let mut epochs = self.read_epochs(host).await?;
@@ -347,8 +347,8 @@ impl Transaction {
             .iter()
             .max_by_key(|(epoch, known)| (known.seen_at, **epoch));
         let Some((&epoch, known)) = last_seen else {
-            let observers = self.known_observers().await?;
-            let names = observers.into_iter().map(|(name, _)| name).collect();
+            let reporters = self.known_reporters().await?;
+            let names = reporters.into_iter().map(|(name, _)| name).collect();
             let nearest = similar_names(host, &names);
             return Ok(Resetting::Unknown { nearest });
         };
@@ -387,9 +387,9 @@ impl Transaction {
         }))
     }
 
-    /// Lists the observers that have a state, path or agent record. An observer appears once per table, with its latest
+    /// Lists the reporters that have a state, path or agent record. A reporter appears once per table, with its latest
     /// arrival time in that table.
-    async fn known_observers(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
+    async fn known_reporters(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
         let text = "SELECT observer, max(received_at) FROM ha_state GROUP BY observer \
              UNION ALL SELECT observer, max(received_at) FROM ha_path GROUP BY observer \
              UNION ALL SELECT observer, received_at FROM ha_observer";
@@ -403,36 +403,36 @@ impl Transaction {
         UtcTime::from_unix_micros(self.now).seconds_since(UtcTime::from_unix_micros(at))
     }
 
-    /// Deletes an observer's rows from a table and returns their number.
+    /// Deletes a reporter's rows from a table and returns their number.
     async fn delete_from(
         &mut self,
         table: &'static str,
-        observer: &str,
+        reporter: &str,
     ) -> Result<u64, StoreError> {
         let text = format!("DELETE FROM {table} WHERE observer IN (*)");
         self.session
             .run_for(
                 "failed to delete the host's current state",
                 &text,
-                &[observer],
+                &[reporter],
             )
             .await
     }
 
-    /// Reads the known epochs of an observer.
+    /// Reads the known epochs of a reporter.
     async fn read_epochs(
         &mut self,
-        observer: &str,
+        reporter: &str,
     ) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
         let operation = "failed to read the host's agent epochs";
         let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
         let seen: Vec<(i64, Vec<u8>, i64, i64)> = self
             .session
-            .fetch_all(operation, text, values![observer])
+            .fetch_all(operation, text, values![reporter])
             .await?;
         let mut epochs = BTreeMap::new();
         for (epoch, runs, seen_at, retired_seq) in seen {
-            let runs = decode_seen(observer, epoch, &runs);
+            let runs = decode_seen(reporter, epoch, &runs);
             let known = KnownEpoch {
                 last_seq: i64::try_from(runs.last()).unwrap_or(i64::MAX),
                 seen_at,
@@ -444,7 +444,7 @@ impl Transaction {
              UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS positions GROUP BY epoch";
         let in_current_state: Vec<(i64, i64)> = self
             .session
-            .fetch_all(operation, text, values![observer, observer])
+            .fetch_all(operation, text, values![reporter, reporter])
             .await?;
         for (epoch, last) in in_current_state {
             let known = epochs.entry(epoch).or_default();
@@ -453,19 +453,19 @@ impl Transaction {
         Ok(epochs)
     }
 
-    /// Retires readings of an observer, so that they never update current state again. The deduplication records are
+    /// Retires readings of a reporter, so that they never update current state again. The deduplication records are
     /// kept, so that duplicates are still detected. Returns the number of epochs whose limit was raised.
     async fn retire_epochs(
         &mut self,
-        observer: &str,
+        reporter: &str,
         retirement: Retirement,
     ) -> Result<usize, StoreError> {
         let mut rows = Vec::new();
-        for (epoch, known) in self.read_epochs(observer).await? {
+        for (epoch, known) in self.read_epochs(reporter).await? {
             let up_to = retirement.up_to(epoch, known);
             if up_to > known.retired_seq {
                 rows.push(vec![
-                    ("observer", observer.into()),
+                    ("observer", reporter.into()),
                     ("epoch", epoch.into()),
                     // Used only for an epoch that has no deduplication record yet.
                     ("runs", SeqSet::default().encode().into()),
@@ -477,7 +477,7 @@ impl Transaction {
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
         // Otherwise the watermarks would keep recording the arrival of unchanged frames for the retired readings.
-        self.delete_from("ha_steady", observer).await?;
+        self.delete_from("ha_steady", reporter).await?;
         self.invalidate_caches();
         Ok(count)
     }

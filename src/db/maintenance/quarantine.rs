@@ -14,7 +14,7 @@ impl FromRow for Quarantined {
             age_seconds: row.read()?,
             reason: row.read()?,
             detail: row.read()?,
-            observer: row.read()?,
+            reporter: row.read()?,
             meter: row.read()?,
             resource_id: row.read()?,
             message_id: row.read()?,

@@ -28,7 +28,7 @@ pub struct Expired {
     pub changes: u64,
     /// Nova notifications.
     pub notifications: u64,
-    /// Deduplication records of observers that have no current state.
+    /// Deduplication records of reporters that have no current state.
     pub seen: u64,
     /// Message IDs of plain Ceilometer senders.
     pub messages: u64,
@@ -60,7 +60,7 @@ const SEEN_SWEPT_MAX: i64 = 64;
 /// The maximum number of message IDs, changes or notifications that one step deletes.
 const DATED_ROWS_SWEPT_MAX: i64 = 4096;
 
-/// How long the deduplication records of an observer without current state are kept. Without them, a replay of its old
+/// How long the deduplication records of a reporter without current state are kept. Without them, a replay of its old
 /// readings would restore a removed host. The message IDs of plain Ceilometer senders are kept equally long.
 const SEEN_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 
@@ -69,7 +69,7 @@ const SEEN_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 const IS_EXPIRED: &str =
     "(coalesce(recorded_at, timestamp) IS NULL OR coalesce(recorded_at, timestamp) < ?)";
 
-/// Matches the `ha_seen` rows of observers that have no current state.
+/// Matches the `ha_seen` rows of reporters that have no current state.
 const WITHOUT_CURRENT_STATE: &str = "NOT EXISTS (SELECT 1 FROM ha_observer WHERE ha_observer.observer = ha_seen.observer) \
      AND NOT EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = ha_seen.observer)";
 
@@ -115,7 +115,7 @@ enum Stage {
     Changes,
     /// Nova notifications.
     Notifications,
-    /// Deduplication records of observers without current state.
+    /// Deduplication records of reporters without current state.
     DeduplicationRecords,
     /// Message IDs of plain Ceilometer senders.
     MessageIds,
@@ -438,7 +438,7 @@ fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> Deletion {
     Deletion::new(text, ids.iter().copied().map(SqlValue::from).collect())
 }
 
-/// Plans the deletion of old deduplication records whose observers have no current state.
+/// Plans the deletion of old deduplication records whose reporters have no current state.
 async fn scan_deduplication_records(
     session: &mut DbSession,
     step: &mut Step,
@@ -462,7 +462,7 @@ async fn scan_deduplication_records(
     );
     step.deletes = found
         .into_iter()
-        .map(|(observer, epoch)| Deletion::new(text.clone(), values![observer, epoch, before]))
+        .map(|(reporter, epoch)| Deletion::new(text.clone(), values![reporter, epoch, before]))
         .collect();
     // The stage repeats until a scan finds nothing.
     if step.deletes.is_empty() {

@@ -33,11 +33,11 @@ use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row, RowRefusal};
 use super::seq_set::{MAX_GAPS, SeqSet};
 use super::value_run::ValueRun;
 
-/// The maximum number of paths recorded per reading and per observer. A deployment has two or three networks. Beyond
+/// The maximum number of paths recorded per reading and per reporter. A deployment has two or three networks. Beyond
 /// the limit, readings are still stored, but the additional paths are not recorded.
 pub(crate) const MAX_PATHS: usize = 16;
 
-/// The deduplication record of one epoch of an observer.
+/// The deduplication record of one epoch of a reporter.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct EpochWindow {
     /// The sequence numbers of the stored readings.
@@ -47,7 +47,7 @@ pub(crate) struct EpochWindow {
     pub(crate) retired_seq: i64,
 }
 
-/// An observer and one of its epochs.
+/// A reporter and one of its epochs.
 pub(crate) type EpochKey<'a> = (&'a str, i64);
 
 /// Deduplication records by epoch; None for an epoch so old that its record was deleted.
@@ -79,7 +79,7 @@ pub(crate) fn deduplicate<'a>(
     for mut row in rows {
         let is_new = match &row.reading {
             Some(reading) => {
-                let window = windows.get_mut(&(reading.observer, reading.order.epoch));
+                let window = windows.get_mut(&(reading.reporter, reading.order.epoch));
                 let Some(Some(window)) = window else {
                     deduplicated
                         .refused
@@ -113,11 +113,11 @@ pub(crate) fn close_gaps(windows: &mut Windows<'_>) -> usize {
     windows.map(|window| window.seen.close_gaps(MAX_GAPS)).sum()
 }
 
-/// Identifies a state: the current value of one meter and resource, as reported by one observer.
+/// Identifies a state: the current value of one meter and resource, as reported by one reporter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct StateKey<'a> {
     /// The reporting host.
-    pub(crate) observer: &'a str,
+    pub(crate) reporter: &'a str,
     /// The meter's name.
     pub(crate) meter: &'a str,
     /// The resource.
@@ -128,7 +128,7 @@ impl<'a> StateKey<'a> {
     /// The state that a row's reading reports.
     pub(crate) fn of(row: &Row<'a>, reading: &AgentReading<'a>) -> Self {
         StateKey {
-            observer: reading.observer,
+            reporter: reading.reporter,
             meter: &row.received.meter.name,
             resource_id: &row.received.resource_id,
         }
@@ -326,13 +326,13 @@ impl<'r, 'a> ByState<'r, 'a> {
             .chain(duplicates)
             .filter(|candidate| !is_done(candidate.row));
         let mut by_state = Vec::with_capacity(deduplicated.new.len());
-        for (_, mut of_observer) in grouped(candidates, |candidate| candidate.reading.observer) {
+        for (_, mut of_reporter) in grouped(candidates, |candidate| candidate.reading.reporter) {
             // The sort is stable, so each state's readings keep their order.
-            of_observer.sort_by_key(|candidate| {
+            of_reporter.sort_by_key(|candidate| {
                 let received = candidate.row.received;
                 (&received.meter.name, &received.resource_id)
             });
-            by_state.append(&mut of_observer);
+            by_state.append(&mut of_reporter);
         }
         ByState(by_state)
     }
@@ -613,7 +613,7 @@ impl<'r, 'a> PartialChange<'r, 'a> {
     }
 }
 
-/// The newest reading per observer and path. Duplicates count, because they show that the path works.
+/// The newest reading per reporter and path. Duplicates count, because they show that the path works.
 pub(crate) fn newest_by_path<'a>(
     deduplicated: &Deduplicated<'a>,
 ) -> Vec<((&'a str, &'a str), AgentReading<'a>)> {
@@ -623,7 +623,7 @@ pub(crate) fn newest_by_path<'a>(
             && let Some(path) = &row.received.path
         {
             let stored = newest
-                .entry((reading.observer, path.as_str()))
+                .entry((reading.reporter, path.as_str()))
                 .or_insert(reading);
             if reading.order > stored.order {
                 *stored = reading;

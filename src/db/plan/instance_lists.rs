@@ -122,7 +122,7 @@ pub(crate) fn polls<'r, 'a>(
         .iter()
         .filter(|row| row.held_back.is_none())
         .filter_map(|row| Arrival::of(row, Novelty::Duplicate));
-    let by_host = grouped(new.chain(duplicates), |arrival| arrival.reading.observer);
+    let by_host = grouped(new.chain(duplicates), |arrival| arrival.reading.reporter);
     by_host
         .into_iter()
         .map(|(host, arrivals)| {
@@ -171,7 +171,7 @@ impl<'r, 'a> Arrival<'r, 'a> {
         } = *self;
         let meter = &row.received.meter.name;
         let has_expected_meter = if seq == round.order.seq {
-            *meter == meters::INSTANCE_ROUND.name && row.received.resource_id == reading.observer
+            *meter == meters::INSTANCE_ROUND.name && row.received.resource_id == reading.reporter
         } else {
             *meter == meters::INSTANCE_STATE.name
         };
@@ -265,7 +265,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         let mut samples = Vec::with_capacity(self.rows.len());
         for row in &self.rows {
             let state = state(StateKey {
-                observer: self.round.observer,
+                reporter: self.round.reporter,
                 meter: &row.received.meter.name,
                 resource_id: &row.received.resource_id,
             })?;

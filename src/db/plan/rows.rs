@@ -167,12 +167,12 @@ pub(crate) fn state_rows_of(readings: &[Arc<Received>]) -> Vec<Row<'_>> {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct AgentReading<'a> {
     /// The reporting host.
-    pub(crate) observer: &'a str,
+    pub(crate) reporter: &'a str,
     /// The epoch and sequence number.
     pub(crate) order: ReadingOrder,
     /// The volume, finite.
     pub(crate) volume: f64,
-    /// When the reading was taken, by the observer's clock.
+    /// When the reading was taken, by the reporter's clock.
     pub(crate) observed_at: UtcTime,
     /// The arrival time minus any known delay in transit, in Unix microseconds by the database's clock. It is set once
     /// the transaction has read that clock.
@@ -186,7 +186,7 @@ pub(crate) struct AgentReading<'a> {
     pub(crate) timeout_micros: i64,
 }
 
-/// A reading's position in its observer's stream. Both fields are non-negative `BIGINT` values.
+/// A reading's position in its reporter's stream. Both fields are non-negative `BIGINT` values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReadingOrder {
     /// The agent's run.
@@ -316,7 +316,7 @@ fn agent_reading(received: &Received) -> Result<Option<AgentReading<'_>>, RowRef
     let interval = interval_seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     let timeout = believed_for(interval_seconds);
     Ok(Some(AgentReading {
-        observer: &identity.observer,
+        reporter: &identity.reporter,
         order: ReadingOrder { epoch, seq },
         volume,
         observed_at,
@@ -397,8 +397,8 @@ fn check_texts(received: &Received) -> Result<(), RowRefusal> {
     let optional = [path, kind, unit, user_id, project_id]
         .into_iter()
         .flatten();
-    let observer = identity.iter().map(|identity| &identity.observer);
-    let mut names = required.chain(optional).chain(observer);
+    let reporter = identity.iter().map(|identity| &identity.reporter);
+    let mut names = required.chain(optional).chain(reporter);
     let fits = names.all(|text| fits_chars(text, MAX_TEXT))
         && fits_chars(message_id, MAX_MESSAGE_ID)
         && fits_chars(signature, MAX_SIGNATURE);
@@ -549,7 +549,7 @@ mod tests {
     fn reading() -> Received {
         Received {
             identity: Some(Identity {
-                observer: "node-1".into(),
+                reporter: "node-1".into(),
                 epoch: 1,
                 seq: 1,
             }),

@@ -94,7 +94,7 @@ mod tests {
     /// A reading received at `second` that is valid for three seconds.
     fn reading(epoch: i64, seq: i64, volume: f64, second: i64) -> AgentReading<'static> {
         AgentReading {
-            observer: "n",
+            reporter: "n",
             order: ReadingOrder { epoch, seq },
             volume,
             observed_at: UtcTime::from_unix_micros(0),

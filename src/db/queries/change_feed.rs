@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ha_model::{CollectorRow, ObserverRow, UtcTime};
+use ha_model::{CollectorRow, ReporterRow, UtcTime};
 use sqlx::AssertSqlSafe;
 
 use super::fleet::{self, PATH_TIMEOUT};
@@ -25,7 +25,7 @@ const REORDER_SECONDS: f64 = 5.0;
 
 const LIST_CHANGES: &str = "failed to list hosts whose state changed";
 
-/// Each observer's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
+/// Each reporter's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
 /// by the database because a starting fleet writes one change per instance.
 const CHANGES: &str = "SELECT observer, max(id), \
      max(CASE WHEN meter = 'storage_connectivity' AND (volume = 0 OR before_volume = 0) THEN id ELSE 0 END) \
@@ -81,7 +81,7 @@ pub struct ChangedHosts {
 #[derive(Debug)]
 pub struct Roster {
     pub now: UtcTime,
-    pub agents: Vec<ObserverRow>,
+    pub agents: Vec<ReporterRow>,
     pub collectors: Vec<CollectorRow>,
     /// The hosts with a polling round or publisher that became overdue since the previous roster.
     pub expired: Vec<String>,

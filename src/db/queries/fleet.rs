@@ -1,9 +1,9 @@
 //! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ha_model::{
-    CollectorRow, Fleet, ObserverRow, PathRow, Place, ReadingStatus, Rival, RoundRow, StateRow,
+    CollectorRow, Fleet, PathRow, Place, ReadingStatus, ReporterRow, Rival, RoundRow, StateRow,
     UtcTime,
 };
 use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
@@ -12,7 +12,7 @@ use super::name_lists::fetch_for_names;
 use crate::error::StoreError;
 use crate::json;
 use crate::plan::rounds::HEARTBEAT_ROUND;
-use crate::schema::conditions::{FUTURE_MICROS_MAX, is_shared, later};
+use crate::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
 use crate::session::{DbSession, FromRow, SqlRow, intact, values};
 
 /// How much of the current state is read.
@@ -47,7 +47,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
                 vec![],
             )
             .await?,
-        observers: agents(session).await?,
+        reporters: agents(session).await?,
         collectors: collectors(session).await?,
         states: session
             .fetch_all(
@@ -67,13 +67,13 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
 fn sort_rows(fleet: &mut Fleet) {
     // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
-        (&a.observer, &a.meter, &a.resource_id).cmp(&(&b.observer, &b.meter, &b.resource_id))
+        (&a.reporter, &a.meter, &a.resource_id).cmp(&(&b.reporter, &b.meter, &b.resource_id))
     });
     let paths = &mut fleet.paths;
-    paths.sort_by(|a, b| (&a.observer, &a.path).cmp(&(&b.observer, &b.path)));
+    paths.sort_by(|a, b| (&a.reporter, &a.path).cmp(&(&b.reporter, &b.path)));
     let rounds = &mut fleet.rounds;
-    rounds.sort_by(|a, b| (&a.observer, a.epoch, a.seq).cmp(&(&b.observer, b.epoch, b.seq)));
-    fleet.observers.sort_by(|a, b| a.observer.cmp(&b.observer));
+    rounds.sort_by(|a, b| (&a.reporter, a.epoch, a.seq).cmp(&(&b.reporter, b.epoch, b.seq)));
+    fleet.reporters.sort_by(|a, b| a.reporter.cmp(&b.reporter));
 }
 
 /// Reads the ID of the newest change of state.
@@ -84,35 +84,35 @@ pub(crate) async fn latest_change(session: &mut DbSession) -> Result<i64, StoreE
         .await
 }
 
-/// Reads all rows of some observers, and every collector, in one snapshot.
+/// Reads all rows of some reporters, and every collector, in one snapshot.
 pub(super) async fn read_hosts(
     session: &mut DbSession,
-    observers: &[String],
+    reporters: &[String],
 ) -> Result<Fleet, StoreError> {
     session
         .begin_read("failed to start a transaction to read host states")
         .await?;
     let now = UtcTime::from_unix_micros(session.now().await?);
-    let fleet = read_observers(session, now, observers).await?;
+    let fleet = read_reporters(session, now, reporters).await?;
     session
         .commit("failed to end the transaction after reading host states")
         .await?;
     Ok(fleet)
 }
 
-/// Reads all rows of the named observers, and every collector. The caller must have begun a read transaction.
-async fn read_observers(
+/// Reads all rows of the named reporters, and every collector. The caller must have begun a read transaction.
+async fn read_reporters(
     session: &mut DbSession,
     now: UtcTime,
     names: &[String],
 ) -> Result<Fleet, StoreError> {
-    let [paths, rounds, observers, states] = queries_for_observers();
+    let [paths, rounds, reporters, states] = queries_for_reporters();
     let operation = "failed to read current host states";
     let mut fleet = Fleet {
         now,
         paths: fetch_for_names(session, operation, &paths, names).await?,
         rounds: fetch_for_names(session, operation, &rounds, names).await?,
-        observers: fetch_for_names(session, operation, &observers, names).await?,
+        reporters: fetch_for_names(session, operation, &reporters, names).await?,
         collectors: collectors(session).await?,
         states: fetch_for_names(session, operation, &states, names).await?,
     };
@@ -120,14 +120,14 @@ async fn read_observers(
     Ok(fleet)
 }
 
-/// The queries for the paths, rounds, agent records and states of a list of observers. [`fetch_for_names`] fills in the
+/// The queries for the paths, rounds, agent records and states of a list of reporters. [`fetch_for_names`] fills in the
 /// names where a query has `IN (*)`.
-fn queries_for_observers() -> [String; 4] {
+fn queries_for_reporters() -> [String; 4] {
     let states = states_query_where(DETAIL_COLUMNS, "observer IN (*)");
     [
         format!("{} WHERE path.observer IN (*)", paths_query().as_str()),
         format!("{ROUNDS_QUERY} WHERE round.observer IN (*)"),
-        format!("{} WHERE agent.observer IN (*)", observers_query().as_str()),
+        format!("{} WHERE agent.observer IN (*)", reporters_query().as_str()),
         states.as_str().to_owned(),
     ]
 }
@@ -139,23 +139,23 @@ pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorR
 }
 
 /// Reads every agent's record.
-pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ObserverRow>, StoreError> {
+pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ReporterRow>, StoreError> {
     session
-        .fetch_all("failed to list reporting hosts", observers_query(), vec![])
+        .fetch_all("failed to list reporting hosts", reporters_query(), vec![])
         .await
 }
 
-/// Reads all states of one observer.
+/// Reads all states of one reporter.
 pub(crate) async fn states_of(
     session: &mut DbSession,
-    observer: &str,
+    reporter: &str,
 ) -> Result<Vec<StateRow>, StoreError> {
     let text = states_query_where(DETAIL_COLUMNS, "observer = ?");
     session
         .fetch_all(
             "failed to read the host's current state",
             text,
-            values![observer],
+            values![reporter],
         )
         .await
 }
@@ -167,7 +167,7 @@ const EMPTY_DETAIL_COLUMNS: &str = "'{}', '[]'";
 
 fn states_query(extent: Extent) -> SqlStr {
     match extent {
-        // Every row meets this condition. It makes SQLite use the primary key, which is ordered by observer.
+        // Every row meets this condition. It makes SQLite use the primary key, which is ordered by reporter.
         Extent::Whole => states_query_where(DETAIL_COLUMNS, "observer >= ''"),
         // Of the pollster failures, only those of the storage check are included.
         Extent::Brief => states_query_where(
@@ -189,11 +189,11 @@ fn states_query_where(detail_columns: &str, condition: &str) -> SqlStr {
 
 impl FromRow for StateRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let observer: String = row.read()?;
+        let reporter: String = row.read()?;
         let meter: String = row.read()?;
         let resource_id: String = row.read()?;
         // `subject` and `table` identify the row in the error for a corrupt value.
-        let subject = format!("{observer} {meter} {resource_id}");
+        let subject = format!("{reporter} {meter} {resource_id}");
         let table = "ha_state";
         Ok(StateRow {
             epoch: row.read_count(table, &subject)?,
@@ -210,7 +210,7 @@ impl FromRow for StateRow {
             confirmed_age_seconds: row.read()?,
             metadata: intact(table, &subject, json::read_map(&row.read::<String>()?))?,
             paths: intact(table, &subject, json::read_texts(&row.read::<String>()?))?,
-            observer,
+            reporter,
             meter,
             resource_id,
         })
@@ -240,7 +240,7 @@ fn read_place(row: &mut SqlRow<'_>, subject: &str) -> Result<Option<Place>, Stor
 pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
 
 /// The query for each path's age and freshness. A path is fresh if it delivered a reading within the timeout of the
-/// observer's heartbeat. For an observer without a heartbeat, the default timeout of a reading applies.
+/// reporter's heartbeat. For a reporter without a heartbeat, the default timeout of a reading applies.
 fn paths_query() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
@@ -254,7 +254,7 @@ fn paths_query() -> SqlStr {
 impl FromRow for PathRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         Ok(PathRow {
-            observer: row.read()?,
+            reporter: row.read()?,
             path: row.read()?,
             age_seconds: row.read()?,
             is_fresh: row.read::<i64>()? != 0,
@@ -269,20 +269,20 @@ const ROUNDS_QUERY: &str = "SELECT round.observer, round.epoch, round.seq, round
 
 impl FromRow for RoundRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let observer: String = row.read()?;
+        let reporter: String = row.read()?;
         Ok(RoundRow {
-            epoch: row.read_count("ha_instance_round", &observer)?,
-            seq: row.read_count("ha_instance_round", &observer)?,
-            instances: row.read_count("ha_instance_round", &observer)?,
-            missing: row.read_count("ha_instance_round", &observer)?,
+            epoch: row.read_count("ha_instance_round", &reporter)?,
+            seq: row.read_count("ha_instance_round", &reporter)?,
+            instances: row.read_count("ha_instance_round", &reporter)?,
+            missing: row.read_count("ha_instance_round", &reporter)?,
             age_seconds: row.read()?,
-            observer,
+            reporter,
         })
     }
 }
 
 /// The query for every agent's record.
-fn observers_query() -> SqlStr {
+fn reporters_query() -> SqlStr {
     let has_name_conflict = is_shared();
     AssertSqlSafe(format!(
         "SELECT agent.observer, agent.epoch, agent.seq, (clock.now - agent.received_at) / 1e6, \
@@ -293,17 +293,17 @@ fn observers_query() -> SqlStr {
     .into_sql_str()
 }
 
-impl FromRow for ObserverRow {
+impl FromRow for ReporterRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
-        let observer: String = row.read()?;
-        Ok(ObserverRow {
-            epoch: row.read_count("ha_observer", &observer)?,
-            seq: row.read_count("ha_observer", &observer)?,
+        let reporter: String = row.read()?;
+        Ok(ReporterRow {
+            epoch: row.read_count("ha_observer", &reporter)?,
+            seq: row.read_count("ha_observer", &reporter)?,
             age_seconds: row.read()?,
             clock_behind_seconds: row.read()?,
             rival: read_rival(row)?,
             collector: row.read()?,
-            observer,
+            reporter,
         })
     }
 }
@@ -399,7 +399,7 @@ mod tests {
         let mut conn = sqlx::SqliteConnection::connect(&file).await.unwrap();
         let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
         let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
-        let [path, round, who, state] = queries_for_observers()
+        let [path, round, who, state] = queries_for_reporters()
             .map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
         for (text, first) in [
             (path, "SEARCH route USING PRIMARY KEY (observer=?)"),
@@ -412,7 +412,7 @@ mod tests {
                 states_query(Extent::Whole),
                 "SEARCH state USING PRIMARY KEY (observer>?)",
             ),
-            (observers_query(), "SCAN agent"),
+            (reporters_query(), "SCAN agent"),
             (paths_query(), "SCAN route"),
             (ROUNDS_QUERY.into_sql_str(), "SCAN round"),
         ] {

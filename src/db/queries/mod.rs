@@ -39,9 +39,9 @@ impl Database {
         with_reader!(self, |session| fleet::read(session, Extent::Brief))
     }
 
-    /// Like [`Database::fleet`] for some observers only.
-    pub async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
-        with_reader!(self, |session| fleet::read_hosts(session, observers))
+    /// Like [`Database::fleet`] for some reporters only.
+    pub async fn fleet_of(&self, reporters: &[String]) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read_hosts(session, reporters))
     }
 
     /// The liveness of hosts that are not up or have a special condition. Call this after
@@ -55,9 +55,9 @@ impl Database {
         with_reader!(self, |session| fleet::latest_change(session))
     }
 
-    /// All states reported by one observer, as in [`Database::fleet`].
-    pub async fn states_of(&self, observer: &str) -> Result<Vec<StateRow>, StoreError> {
-        with_reader!(self, |session| fleet::states_of(session, observer))
+    /// All states reported by one reporter, as in [`Database::fleet`].
+    pub async fn states_of(&self, reporter: &str) -> Result<Vec<StateRow>, StoreError> {
+        with_reader!(self, |session| fleet::states_of(session, reporter))
     }
 
     /// How many seconds each recently seen host's clock lags the database's, including hosts whose
@@ -66,15 +66,15 @@ impl Database {
         with_reader!(self, |session| fleet::clocks_in_history(session))
     }
 
-    /// State changes in a time range, oldest first, optionally for one observer. At most the newest [`CHANGES_MAX`] are
+    /// State changes in a time range, oldest first, optionally for one reporter. At most the newest [`CHANGES_MAX`] are
     /// returned.
     pub async fn changes(
         &self,
         range: (UtcTime, UtcTime),
-        observer: Option<&str>,
+        reporter: Option<&str>,
     ) -> Result<Vec<ChangeRow>, StoreError> {
         let (from, to) = range;
-        with_reader!(self, |session| timeline::read(session, from, to, observer))
+        with_reader!(self, |session| timeline::read(session, from, to, reporter))
     }
 
     /// Nova notifications in a time range, newest first.

@@ -44,7 +44,7 @@ impl Database {
 async fn read_host_metadata(
     session: &mut DbSession,
 ) -> Result<Vec<(String, HostMetadata)>, StoreError> {
-    // Starting from ha_observer makes this one primary key lookup per host.
+    // Starting from ha_reporter makes this one primary key lookup per host.
     let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
          WHERE state.observer = agent.observer AND state.meter = 'compute.host' \
          AND state.resource_id = agent.observer";

@@ -17,7 +17,7 @@ pub const CHANGES_MAX: i64 = 50_000;
 /// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
 const LOSS_LOOKBACK_SECONDS: f64 = 604_800.0;
 
-/// Reads the changes for a timeline, oldest first, optionally for one observer.
+/// Reads the changes for a timeline, oldest first, optionally for one reporter.
 ///
 /// Within the range, the result contains newly appearing states and instance state changes. It omits unchanged values
 /// that were reported again after a gap, because they would dominate the result. Losses and recoveries are also read
@@ -26,11 +26,11 @@ pub(crate) async fn read(
     session: &mut DbSession,
     from: UtcTime,
     to: UtcTime,
-    observer: Option<&str>,
+    reporter: Option<&str>,
 ) -> Result<Vec<ChangeRow>, StoreError> {
     // Both variants of the query have a matching index.
-    let (observer_condition, mut values) = match observer {
-        Some(observer) => ("observer = ? AND ", values![observer]),
+    let (reporter_condition, mut values) = match reporter {
+        Some(reporter) => ("observer = ? AND ", values![reporter]),
         None => ("", values![]),
     };
     let lookback_start = from.before(LOSS_LOOKBACK_SECONDS);
@@ -52,7 +52,7 @@ pub(crate) async fn read(
         "meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)";
     let text = format!(
         "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
-         WHERE {observer_condition}since >= ? AND (since >= ? AND since < ? \
+         WHERE {reporter_condition}since >= ? AND (since >= ? AND since < ? \
          AND ({is_new_state_or_instance_change}) \
          OR {is_host_event} \
          OR {is_connectivity_lost_or_regained} \
@@ -86,12 +86,12 @@ fn drop_changes_during_conflicts(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> 
     let mut value_before_conflict = BTreeMap::new();
     let mut kept = Vec::with_capacity(changes.len());
     for mut row in changes {
-        let Some(periods) = periods_by_host.get(&row.observer) else {
+        let Some(periods) = periods_by_host.get(&row.reporter) else {
             kept.push(row);
             continue;
         };
         let state_key = (
-            row.observer.clone(),
+            row.reporter.clone(),
             row.meter.clone(),
             row.resource_id.clone(),
         );
@@ -117,7 +117,7 @@ fn conflict_periods(conflicts: Vec<ChangeRow>) -> BTreeMap<String, Vec<RangeIncl
             Some((_volume, until)) => until,
             None => row.since,
         };
-        let periods = periods_by_host.entry(row.observer).or_default();
+        let periods = periods_by_host.entry(row.reporter).or_default();
         periods.push(row.since..=ended_at);
     }
     periods_by_host
@@ -127,7 +127,7 @@ impl FromRow for ChangeRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         Ok(ChangeRow {
             since: UtcTime::from_unix_micros(row.read()?),
-            observer: row.read()?,
+            reporter: row.read()?,
             meter: row.read()?,
             resource_id: row.read()?,
             volume: row.read()?,

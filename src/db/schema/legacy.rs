@@ -146,8 +146,8 @@ async fn derive_columns(session: &mut DbSession) -> Result<(), StoreError> {
         session.fetch_all(OPERATION, text, vec![]).await?;
     let rows = states
         .into_iter()
-        .map(|(observer, meter, resource, metadata)| {
-            derived_row(observer, meter, resource, &metadata)
+        .map(|(reporter, meter, resource, metadata)| {
+            derived_row(reporter, meter, resource, &metadata)
         })
         .collect();
     let set = "believed_for = wanted.validity, cluster = NULLIF(wanted.tag, '')";
@@ -163,7 +163,7 @@ async fn derive_columns(session: &mut DbSession) -> Result<(), StoreError> {
 
 /// A state's key, with the timeout and the cluster that its metadata declares.
 fn derived_row(
-    observer: String,
+    reporter: String,
     meter: String,
     resource: String,
     metadata: &str,
@@ -174,7 +174,7 @@ fn derived_row(
     let cluster = metadata.get("cluster").and_then(Value::as_str);
     let cluster = cluster.filter(|name| name.chars().count() <= MAX_TEXT);
     vec![
-        ("key_observer", observer.into()),
+        ("key_observer", reporter.into()),
         ("key_meter", meter.into()),
         ("key_resource", resource.into()),
         ("validity", validity.into()),

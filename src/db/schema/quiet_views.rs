@@ -83,7 +83,7 @@ pub(super) fn greatest(engine: Engine, first: &str, second: &str) -> String {
 pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
     [
         ("ha_state", state_query(engine)),
-        ("ha_observer", observer_query(engine)),
+        ("ha_observer", reporter_query(engine)),
         ("ha_path", path_query(engine)),
     ]
 }
@@ -106,7 +106,7 @@ FROM ha_state_stored AS state {JOIN_SHARED_ROUND}"
 }
 
 /// Each agent, with the later of its stored arrival and its last repeat on any path.
-fn observer_query(engine: Engine) -> String {
+fn reporter_query(engine: Engine) -> String {
     let last_repeat_at = max_over_host_paths(engine, LAST_REPEAT_EARLIEST, "agent");
     let received_at = greatest(engine, "agent.received_at", &last_repeat_at);
     format!(

@@ -105,7 +105,7 @@ FROM (
 }
 
 /// The tables of the inner query, with the aliases that all other fragments use. `state` is the state's own row, and
-/// `agent` is its observer's. `shared_round` is the state's shared round, if that is newer than its own row.
+/// `agent` is its reporter's. `shared_round` is the state's shared round, if that is newer than its own row.
 fn joined_tables(engine: Engine) -> String {
     let replaced_epoch = join_replaced_epoch();
     let contradiction = join_contradiction(engine);
@@ -233,7 +233,7 @@ fn state_columns(engine: Engine) -> String {
     )
 }
 
-/// The host that a state is about: the probed host if the observer probes another one, and otherwise the observer.
+/// The host that a state is about: the probed host if the reporter probes another one, and otherwise the reporter.
 fn subject_host() -> String {
     let host_probes = meters::sql_list(|meter| meter.resource == Resource::ProbedHost);
     format!(
@@ -370,7 +370,7 @@ fn newest_seq() -> String {
     )
 }
 
-/// When the state's newest reading was taken, by the observer's clock.
+/// When the state's newest reading was taken, by the reporter's clock.
 fn newest_observed_at(engine: Engine) -> String {
     let of_repeated_poll = repeated_poll_column("observed_at");
     let stored =

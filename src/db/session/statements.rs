@@ -415,10 +415,10 @@ mod tests {
         ];
         let key = columns.map(|column| (column, SqlValue::Null));
         let whole = "SEARCH ha_state_stored USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
-        let of_observer = "SEARCH ha_state_stored USING PRIMARY KEY (observer=?)";
+        let of_reporter = "SEARCH ha_state_stored USING PRIMARY KEY (observer=?)";
         for count in [1, 2, 8, 32, ROWS_PER_STATEMENT] {
             for (clauses, expected) in [
-                (CONFIRM_INSTANCES, of_observer),
+                (CONFIRM_INSTANCES, of_reporter),
                 (RECORD_LATEST_SAMPLE, whole),
             ] {
                 let states = table("ha_state_stored", "testing", OnConflict::Fail);

@@ -26,7 +26,7 @@ pub enum SqlValue {
     Bytes(Vec<u8>),
 }
 
-/// Builds a statement's parameter list, as in `values![observer, epoch]`.
+/// Builds a statement's parameter list, as in `values![reporter, epoch]`.
 #[macro_export]
 macro_rules! values {
     ($($value:expr),* $(,)?) => {

@@ -13,14 +13,14 @@ use crate::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateK
 use crate::plan::instance_lists::InstanceList;
 use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::plan::rows::ResourceFields;
-use crate::plan::state::identity::ObserverEpoch;
+use crate::plan::state::identity::ReporterEpoch;
 
 /// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
 /// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is
 /// needed again.
 const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 
-/// The approximate size of a cached meter, observer or state.
+/// The approximate size of a cached meter, reporter or state.
 const ENTRY_BYTES: usize = 240;
 /// The approximate size of a cached resource.
 const RESOURCE_BYTES: usize = 50;
@@ -45,8 +45,8 @@ pub(crate) struct WriterCache {
     pub(crate) is_quarantine_counted: bool,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
-    /// The cached data of each observer (reporting host), by name.
-    observers: HashMap<String, Observer>,
+    /// The cached data of each reporter (reporting host), by name.
+    reporters: HashMap<String, Reporter>,
     /// Increases whenever another collector has written. Ownership that was confirmed in an earlier generation must be
     /// checked again.
     generation: u64,
@@ -62,13 +62,13 @@ pub(crate) struct WriterCache {
 /// million cached resources, the chance of an accidental collision is below one in ten million.
 pub(crate) type ResourceHash = u64;
 
-/// The cached data of one observer.
+/// The cached data of one reporter.
 #[derive(Debug, Default)]
-pub(crate) struct Observer {
-    /// The cache's generation in which this collector was last seen to own the observer.
+pub(crate) struct Reporter {
+    /// The cache's generation in which this collector was last seen to own the reporter.
     owned_in_generation: Option<u64>,
-    /// The newest epoch, if the observer has a row in `ha_observer`.
-    pub(crate) current_epoch: Option<ObserverEpoch>,
+    /// The newest epoch, if the reporter has a row in `ha_observer`.
+    pub(crate) current_epoch: Option<ReporterEpoch>,
     /// The paths that have a row in `ha_path`.
     pub(crate) paths: HashSet<String>,
     /// The deduplication records, by epoch.
@@ -83,14 +83,14 @@ pub(crate) struct Observer {
     pub(crate) instances: Option<InstanceList>,
 }
 
-/// Identifies a state within its observer.
+/// Identifies a state within its reporter.
 #[derive(Debug)]
 struct StateName {
     resource: Arc<str>,
     meter: Arc<str>,
 }
 
-impl Observer {
+impl Reporter {
     /// Counts the states in each round, by round number. The heartbeat's round is included even if it is empty, so that
     /// it never counts as free.
     pub(crate) fn states_per_round(&self) -> BTreeMap<i64, usize> {
@@ -187,27 +187,27 @@ impl WriterCache {
         self.is_quarantine_counted = false;
     }
 
-    /// Whether this collector is known to own the observer.
-    pub(crate) fn owns(&self, observer: &str) -> bool {
-        let known = self.observer(observer);
+    /// Whether this collector is known to own the reporter.
+    pub(crate) fn owns(&self, reporter: &str) -> bool {
+        let known = self.reporter(reporter);
         known.is_some_and(|known| known.owned_in_generation == Some(self.generation))
     }
 
-    /// Records that no other collector owns the observer. Drops its cached data if that may be stale nonetheless.
-    pub(crate) fn confirm_ownership(&mut self, observer: &str) {
+    /// Records that no other collector owns the reporter. Drops its cached data if that may be stale nonetheless.
+    pub(crate) fn confirm_ownership(&mut self, reporter: &str) {
         // A claim is recorded in the host's `ha_observer` row. If the host has no such row, another collector may have
         // written its data without leaving a claim, so the cached data cannot be trusted.
-        if let Some(known) = self.observer(observer)
+        if let Some(known) = self.reporter(reporter)
             && known.current_epoch.is_none()
         {
-            self.forget_observer(observer);
+            self.forget_reporter(reporter);
         }
-        self.observer_mut(observer).owned_in_generation = Some(self.generation);
+        self.reporter_mut(reporter).owned_in_generation = Some(self.generation);
     }
 
-    /// Clears the cached data of one observer.
-    pub(crate) fn forget_observer(&mut self, observer: &str) {
-        if let Some(removed) = self.observers.remove(observer) {
+    /// Clears the cached data of one reporter.
+    pub(crate) fn forget_reporter(&mut self, reporter: &str) {
+        if let Some(removed) = self.reporters.remove(reporter) {
             self.bytes = self.bytes.saturating_sub(removed.bytes());
         }
     }
@@ -215,7 +215,7 @@ impl WriterCache {
     /// Clears the cache if it is full.
     pub(crate) fn clear_if_full(&mut self) {
         let entries =
-            self.meters.len() + self.observers.len() + self.key_uses.len() + self.paths.len();
+            self.meters.len() + self.reporters.len() + self.key_uses.len() + self.paths.len();
         let bytes = self.bytes + entries * ENTRY_BYTES + self.resources.len() * RESOURCE_BYTES;
         if bytes > REMEMBERED_BYTES_MAX {
             *self = WriterCache::default();
@@ -225,7 +225,7 @@ impl WriterCache {
     /// The approximate number of reporting hosts. `key_uses` provides the count when another collector's writes keep
     /// clearing the rest of the cache.
     pub(crate) fn host_count(&self) -> usize {
-        self.observers.len().max(self.key_uses.len())
+        self.reporters.len().max(self.key_uses.len())
     }
 
     /// Records that a host used a key, and returns whether the use must now be written to the database.
@@ -247,19 +247,19 @@ impl WriterCache {
         self.hasher.hash_one(ResourceFields(received))
     }
 
-    /// The cached data of an observer.
-    pub(crate) fn observer(&self, observer: &str) -> Option<&Observer> {
-        self.observers.get(observer)
+    /// The cached data of a reporter.
+    pub(crate) fn reporter(&self, reporter: &str) -> Option<&Reporter> {
+        self.reporters.get(reporter)
     }
 
-    /// The cached data of an observer, which is created if missing.
-    pub(crate) fn observer_mut(&mut self, observer: &str) -> &mut Observer {
-        self.observers.entry(observer.to_owned()).or_default()
+    /// The cached data of a reporter, which is created if missing.
+    pub(crate) fn reporter_mut(&mut self, reporter: &str) -> &mut Reporter {
+        self.reporters.entry(reporter.to_owned()).or_default()
     }
 
     /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
-        self.observer(key.observer)?.state(key)
+        self.reporter(key.reporter)?.state(key)
     }
 
     /// Caches a state, if its meter may share a round.
@@ -268,29 +268,29 @@ impl WriterCache {
             return;
         }
         state.paths = intern(&mut self.paths, &*state.paths);
-        if let Some(observer) = self.observers.get_mut(key.observer)
-            && let Some(cached_state) = observer.state_mut(key)
+        if let Some(reporter) = self.reporters.get_mut(key.reporter)
+            && let Some(cached_state) = reporter.state_mut(key)
         {
             *cached_state = state;
             return;
         }
         let meter = intern(&mut self.meter_names, key.meter);
-        self.observer_mut(key.observer)
+        self.reporter_mut(key.reporter)
             .insert_state(key, meter, state);
         self.bytes += ENTRY_BYTES;
     }
 
     /// The cached deduplication record of an epoch.
     pub(crate) fn window(&self, key: EpochKey<'_>) -> Option<&EpochWindow> {
-        let (observer, epoch) = key;
-        self.observer(observer)?.windows.get(&epoch)
+        let (reporter, epoch) = key;
+        self.reporter(reporter)?.windows.get(&epoch)
     }
 
     /// Caches the deduplication record of an epoch.
     pub(crate) fn set_window(&mut self, key: EpochKey<'_>, window: EpochWindow) {
-        let (observer, epoch) = key;
+        let (reporter, epoch) = key;
         let new_ranges = window.seen.size_in_ranges();
-        let replaced = self.observer_mut(observer).windows.insert(epoch, window);
+        let replaced = self.reporter_mut(reporter).windows.insert(epoch, window);
         let old_ranges = replaced.map_or(0, |old| old.seen.size_in_ranges());
         self.bytes += new_ranges.saturating_sub(old_ranges) * RANGE_BYTES;
     }

@@ -15,7 +15,7 @@ use crate::plan::rows::Row;
 use crate::plan::seq_set::SeqSet;
 use crate::session::{OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
 
-/// The maximum number of epochs with deduplication records per observer. Each agent start adds one, so an agent that
+/// The maximum number of epochs with deduplication records per reporter. Each agent start adds one, so an agent that
 /// crashes every ten seconds reaches the limit in ten minutes. Readings of older epochs are then rejected, because
 /// duplicates could not be detected.
 const MAX_EPOCHS: i64 = 64;
@@ -28,7 +28,7 @@ pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 /// up to `retired_seq`, so that they no longer update current state. This value covers all of them.
 pub(crate) const RETIRED: i64 = i64::MAX;
 
-/// The stored sequence numbers of each observer and epoch.
+/// The stored sequence numbers of each reporter and epoch.
 const SEEN: SqlTable = table(
     "ha_seen",
     "failed to store sequence numbers for deduplication",
@@ -43,13 +43,13 @@ const SEEN_MESSAGES: SqlTable = table(
 );
 
 impl Transaction {
-    /// Loads the deduplication record of each observer and epoch in the batch.
+    /// Loads the deduplication record of each reporter and epoch in the batch.
     pub(super) async fn load_windows_for_rows<'a>(
         &mut self,
         rows: &[Row<'a>],
     ) -> Result<Windows<'a>, StoreError> {
         let readings = rows.iter().filter_map(|row| row.reading);
-        let keys = distinct(readings.map(|reading| (reading.observer, reading.order.epoch)));
+        let keys = distinct(readings.map(|reading| (reading.reporter, reading.order.epoch)));
         self.load_windows(keys).await
     }
 
@@ -86,17 +86,17 @@ impl Transaction {
 
     /// Reads the rows of these epochs from `ha_seen` into the cache.
     async fn cache_stored_windows(&mut self, epochs: &[EpochKey<'_>]) -> Result<(), StoreError> {
-        let key = |(observer, epoch): &EpochKey<'_>| {
-            vec![("observer", (*observer).into()), ("epoch", (*epoch).into())]
+        let key = |(reporter, epoch): &EpochKey<'_>| {
+            vec![("observer", (*reporter).into()), ("epoch", (*epoch).into())]
         };
         let stored_windows: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = self
             .session
             .find(&SEEN, "runs, retired_seq", epochs, key)
             .await?;
-        for ((observer, epoch), (runs, retired_seq)) in stored_windows {
-            let seen = decode_seen(observer, *epoch, &runs);
+        for ((reporter, epoch), (runs, retired_seq)) in stored_windows {
+            let seen = decode_seen(reporter, *epoch, &runs);
             let window = EpochWindow { seen, retired_seq };
-            self.cache.set_window((observer, *epoch), window);
+            self.cache.set_window((reporter, *epoch), window);
         }
         Ok(())
     }
@@ -110,17 +110,17 @@ impl Transaction {
         let query = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
         let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = self
             .session
-            .fetch_each(operation, query, without_row, |(observer, _)| {
-                values![*observer, RETIRED]
+            .fetch_each(operation, query, without_row, |(reporter, _)| {
+                values![*reporter, RETIRED]
             })
             .await?;
         let mut forgotten = HashSet::new();
-        for (&(observer, epoch), (count, oldest)) in found {
+        for (&(reporter, epoch), (count, oldest)) in found {
             // Rows are deleted only at the limit, and oldest first.
             let is_at_limit = count >= MAX_EPOCHS;
             let is_older_than_all_rows = oldest.is_some_and(|oldest| epoch < oldest);
             if is_at_limit && is_older_than_all_rows {
-                forgotten.insert((observer, epoch));
+                forgotten.insert((reporter, epoch));
             }
         }
         Ok(forgotten)
@@ -133,7 +133,7 @@ impl Transaction {
         mut windows: Windows<'_>,
     ) -> Result<(), StoreError> {
         let new = deduplicated.new.iter().filter_map(|row| row.reading);
-        let keys = distinct(new.map(|reading| (reading.observer, reading.order.epoch)));
+        let keys = distinct(new.map(|reading| (reading.reporter, reading.order.epoch)));
         let mut changed = Vec::with_capacity(keys.len());
         for key in keys {
             // An epoch whose record may have been deleted has None as its window.
@@ -144,7 +144,7 @@ impl Transaction {
         self.put_changed_windows(changed).await
     }
 
-    /// Stores and caches deduplication records, and deletes the oldest ones of observers that have too many.
+    /// Stores and caches deduplication records, and deletes the oldest ones of reporters that have too many.
     pub(super) async fn put_changed_windows(
         &mut self,
         changed: Vec<(EpochKey<'_>, EpochWindow)>,
@@ -156,55 +156,55 @@ impl Transaction {
         let mut with_new_epoch = Vec::new();
         for (key, window) in changed {
             if self.cache.window(key).is_none() {
-                let (observer, _) = key;
-                with_new_epoch.push(observer);
+                let (reporter, _) = key;
+                with_new_epoch.push(reporter);
             }
             self.cache.set_window(key, window);
         }
-        // Only a new epoch can take an observer over the limit.
+        // Only a new epoch can take a reporter over the limit.
         let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
-        let values = |observer: &&str| values![*observer, RETIRED];
+        let values = |reporter: &&str| values![*reporter, RETIRED];
         let over_limit = self
-            .find_observers_over_limit(query, MAX_EPOCHS, &with_new_epoch, values)
+            .find_reporters_over_limit(query, MAX_EPOCHS, &with_new_epoch, values)
             .await?;
-        for observer in over_limit {
-            self.trim_epochs(observer).await?;
+        for reporter in over_limit {
+            self.trim_epochs(reporter).await?;
         }
         Ok(())
     }
 
-    /// Returns the observers that have more than `limit` rows in some table. `query` is a counting query without its
-    /// leading `SELECT`, and `values` supplies its parameters for one observer.
-    pub(crate) async fn find_observers_over_limit<'o>(
+    /// Returns the reporters that have more than `limit` rows in some table. `query` is a counting query without its
+    /// leading `SELECT`, and `values` supplies its parameters for one reporter.
+    pub(crate) async fn find_reporters_over_limit<'o>(
         &mut self,
         query: &str,
         limit: i64,
-        observers: &[&'o str],
+        reporters: &[&'o str],
         values: impl Fn(&&'o str) -> Vec<SqlValue>,
     ) -> Result<Vec<&'o str>, StoreError> {
         let operation = "failed to count rows per host";
         let found: Vec<(&&str, i64)> = self
             .session
-            .fetch_each(operation, query, observers, values)
+            .fetch_each(operation, query, reporters, values)
             .await?;
         let over_limit = found.into_iter().filter(|(_, count)| *count > limit);
-        Ok(over_limit.map(|(observer, _)| *observer).collect())
+        Ok(over_limit.map(|(reporter, _)| *reporter).collect())
     }
 
-    /// Deletes an observer's oldest deduplication records beyond [`MAX_EPOCHS`]. Fully retired epochs are kept.
-    async fn trim_epochs(&mut self, observer: &str) -> Result<(), StoreError> {
+    /// Deletes a reporter's oldest deduplication records beyond [`MAX_EPOCHS`]. Fully retired epochs are kept.
+    async fn trim_epochs(&mut self, reporter: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest agent epochs";
         let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
              ORDER BY epoch DESC LIMIT 1 OFFSET ?";
-        let values = values![observer, RETIRED, MAX_EPOCHS];
+        let values = values![reporter, RETIRED, MAX_EPOCHS];
         let found: Vec<i64> = self.session.fetch_all(operation, text, values).await?;
         let Some(&newest_to_delete) = found.first() else {
             return Ok(());
         };
         let text = "DELETE FROM ha_seen WHERE observer = ? AND epoch <= ? AND retired_seq < ?";
-        let values = values![observer, newest_to_delete, RETIRED];
+        let values = values![reporter, newest_to_delete, RETIRED];
         self.session.run(operation, text, values).await?;
-        let windows = &mut self.cache.observer_mut(observer).windows;
+        let windows = &mut self.cache.reporter_mut(reporter).windows;
         windows.retain(|epoch, _| *epoch > newest_to_delete);
         Ok(())
     }
@@ -250,9 +250,9 @@ impl Transaction {
 }
 
 /// A row of `ha_seen`. The column `runs` holds the sequence numbers, encoded as ranges.
-fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
+fn seen_row(reporter: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
     vec![
-        ("observer", observer.into()),
+        ("observer", reporter.into()),
         ("epoch", epoch.into()),
         ("runs", seen.encode().into()),
         ("seen_at", now.into()),
@@ -261,10 +261,10 @@ fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColum
 
 /// Decodes an epoch's stored sequence numbers. A corrupt row counts as empty and is rewritten, so that a damaged backup
 /// cannot block the storage of new readings.
-pub(crate) fn decode_seen(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
+pub(crate) fn decode_seen(reporter: &str, epoch: i64, runs: &[u8]) -> SeqSet {
     SeqSet::decode(runs).unwrap_or_else(|error| {
         tracing::warn!(
-            observer,
+            observer = reporter,
             epoch,
             "resetting a row of ha_seen: {error} (possibly from a restore that altered binary data); duplicate samples may be stored"
         );

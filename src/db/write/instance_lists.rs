@@ -8,7 +8,7 @@
 use ha_model::{as_count, meters};
 
 use super::state::STATES;
-use super::state::state_rows::observer_key;
+use super::state::state_rows::reporter_key;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, HistorySelection, StateChange, StateKey};
@@ -99,7 +99,7 @@ impl InstancePolls<'_, '_> {
     /// Whether a reading belongs to a poll that was stored as a repeat.
     pub(super) fn has_repeated(&self, row: &Row<'_>) -> bool {
         let is_of_repeating_host =
-            |reading: AgentReading<'_>| self.repeated.binary_search(&reading.observer).is_ok();
+            |reading: AgentReading<'_>| self.repeated.binary_search(&reading.reporter).is_ok();
         concerns_list(&row.received.meter.name, &row.received.resource_id)
             && row.reading.is_some_and(is_of_repeating_host)
     }
@@ -175,7 +175,7 @@ impl Transaction {
         };
         for (host, poll) in polls {
             let list = poll.and_then(|poll| poll.to_list(updated_state));
-            self.cache.observer_mut(host).instances = list;
+            self.cache.reporter_mut(host).instances = list;
         }
     }
 
@@ -189,13 +189,13 @@ impl Transaction {
     ) -> Result<Option<Repeat>, StoreError> {
         let list = self
             .cache
-            .observer(host)
+            .reporter(host)
             .and_then(|known| known.instances.as_ref());
         let is_repeat = list.is_some_and(|list| list.is_repeated_by(poll, self.uses_quiet_route));
         if !is_repeat {
             return Ok(None);
         }
-        let list = self.cache.observer_mut(host).instances.as_mut();
+        let list = self.cache.reporter_mut(host).instances.as_mut();
         let Some(list) = list else {
             return Ok(None);
         };
@@ -206,7 +206,7 @@ impl Transaction {
     /// shows the same before and after.
     async fn copy_repeats_to_instances(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
         let key = |host: &&str| {
-            let mut key = observer_key(host);
+            let mut key = reporter_key(host);
             key.push(("meter", (&*meters::INSTANCE_ROUND.name).into()));
             key.push(("resource_id", (*host).into()));
             key

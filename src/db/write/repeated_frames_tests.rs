@@ -175,7 +175,7 @@ pub(super) fn repeated_frame(
     let frame = Frame::open(&bytes).unwrap();
     let measurements = frame.measurements().unwrap().into_iter();
     RepeatedFrame {
-        observer: frame.observer.to_owned(),
+        reporter: frame.reporter.to_owned(),
         epoch: frame.epoch,
         path: frame.path.to_owned(),
         proof: Proof::SharedSecret,

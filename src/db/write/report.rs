@@ -34,6 +34,6 @@ pub struct StoreReport {
     pub quarantine_dropped: u64,
     /// The number of quarantined messages, if it may have changed.
     pub quarantine_size: Option<u64>,
-    /// Observers with an older epoch that is still reporting alongside the newest.
+    /// Reporters with an older epoch that is still reporting alongside the newest.
     pub conflicts: Vec<IdentityConflict>,
 }

@@ -43,10 +43,10 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
         let forgotten = match outcome {
             Forgetting::Forgotten(forgotten) => forgotten,
             Forgetting::HeardLately {
-                observer,
+                reporter,
                 age_seconds,
             } => {
-                let why = recently_seen_message(&host, &observer, age_seconds);
+                let why = recently_seen_message(&host, &reporter, age_seconds);
                 return Err(DaemonError::failed(what, why));
             }
             Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
@@ -70,19 +70,19 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
     })
 }
 
-/// Explains why a recently seen host is not removed. `observer` is the host that last reported on it: either the host
+/// Explains why a recently seen host is not removed. `reporter` is the host that last reported on it: either the host
 /// itself, or another one that probes it.
-fn recently_seen_message(host: &str, observer: &str, age_seconds: f64) -> String {
+fn recently_seen_message(host: &str, reporter: &str, age_seconds: f64) -> String {
     let age = age(age_seconds);
-    if observer == host {
+    if reporter == host {
         return format!(
             "it was last seen {age} ago and would reappear with its next reading; stop its agent first, \
              or use --force"
         );
     }
-    let observer = printable(observer);
+    let reporter = printable(reporter);
     format!(
-        "{observer} reported on it {age} ago and would add it again; remove it from the hosts that \
-         {observer} probes first, or use --force"
+        "{reporter} reported on it {age} ago and would add it again; remove it from the hosts that \
+         {reporter} probes first, or use --force"
     )
 }

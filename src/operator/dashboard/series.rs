@@ -455,7 +455,7 @@ mod tests {
     fn change(seconds: f64, status: f64, last_seen: f64) -> ChangeRow {
         ChangeRow {
             since: at(seconds),
-            observer: "n".into(),
+            reporter: "n".into(),
             meter: meters::GATEWAY_STATUS.name.to_string(),
             resource_id: "n/gw".into(),
             volume: status,
@@ -465,7 +465,7 @@ mod tests {
 
     fn down_since_290(meter: &Meter) -> StateRow {
         StateRow {
-            observer: "n".into(),
+            reporter: "n".into(),
             meter: meter.name.to_string(),
             resource_id: "n/gw".into(),
             epoch: 1,

@@ -223,7 +223,7 @@ fn host_events_from_rows(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<
             continue;
         }
 
-        let key = (&*row.observer, &*row.meter, &*row.resource_id);
+        let key = (&*row.reporter, &*row.meter, &*row.resource_id);
         if ongoing.contains_key(&key) && continues_failure(row) {
             continue;
         }
@@ -279,7 +279,7 @@ fn reporting_gap_ended_by(row: &ChangeRow) -> Option<HostEvent<'_>> {
         at: last_seen_at,
         until: Some(row.since),
         kind: EventKind::HostUnheard,
-        host: &row.observer,
+        host: &row.reporter,
         resource: &row.resource_id,
         subject: String::new(),
     })
@@ -293,7 +293,7 @@ fn earlier_failure_ended_by(row: &ChangeRow, from: UtcTime) -> Option<HostEvent<
         at: from,
         until: Some(row.since),
         kind,
-        host: &row.observer,
+        host: &row.reporter,
         resource: &row.resource_id,
         subject,
     })
@@ -302,7 +302,7 @@ fn earlier_failure_ended_by(row: &ChangeRow, from: UtcTime) -> Option<HostEvent<
 /// Returns the kind and subject of the failure that `volume` means for the row's meter, or `None` if it is healthy.
 fn failure_shown_by(row: &ChangeRow, volume: f64) -> Option<(EventKind, String)> {
     let meter = row.meter.as_str();
-    let is_about_own_host = row.resource_id == row.observer;
+    let is_about_own_host = row.resource_id == row.reporter;
     if meter == meters::STORAGE_CONNECTIVITY.name && is_about_own_host && volume == 0.0 {
         return Some((EventKind::StorageLost, String::new()));
     }
@@ -515,7 +515,7 @@ fn heartbeat_spans<'v>(
     let first_heartbeats: BTreeMap<&str, UtcTime> = changes
         .iter()
         .filter(|row| row.meter == meters::HEARTBEAT.name && row.before.is_none())
-        .map(|row| (row.observer.as_str(), row.since))
+        .map(|row| (row.reporter.as_str(), row.since))
         .collect();
     // A host whose first heartbeat is not among the changes counts as reporting from the beginning.
     let beginning = UtcTime::from_unix_micros(0);
@@ -652,7 +652,7 @@ impl<'a> HostEvent<'a> {
             at: row.since,
             until: None,
             kind,
-            host: &row.observer,
+            host: &row.reporter,
             resource: &row.resource_id,
             subject,
         }
@@ -781,7 +781,7 @@ mod tests {
     ) -> ChangeRow {
         ChangeRow {
             since: at(seconds),
-            observer: host.to_owned(),
+            reporter: host.to_owned(),
             meter: meter.to_owned(),
             resource_id: resource.to_owned(),
             volume,

@@ -39,7 +39,7 @@ pub fn add_storage_details(
     }
     let mut histories: BTreeMap<&str, HostHistory<'_>> = BTreeMap::new();
     for row in changes {
-        histories.entry(&row.observer).or_default().add(row);
+        histories.entry(&row.reporter).or_default().add(row);
     }
     for loss in losses {
         detail_storage_loss(language, status, &histories, loss, range_end);

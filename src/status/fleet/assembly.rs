@@ -16,7 +16,7 @@ use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
 use super::details::{Details, set_liveness};
 use super::identity::{AmbiguousHost, match_names};
-use super::rows::{HostRows, group_by_observer};
+use super::rows::{HostRows, group_by_reporter};
 use super::snapshot::FleetView;
 use super::view::{CollectorView, OutsideView, PlacedInstanceView};
 use crate::problems::detection::problems;
@@ -64,7 +64,7 @@ impl FleetView {
 
 /// Builds the status without liveness and problems.
 fn build_without_problems(fleet: &Fleet) -> FleetView {
-    let hosts = group_by_observer(fleet);
+    let hosts = group_by_reporter(fleet);
     // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at once.
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
     let contested = Duplicates::among(claims.iter()).contested;

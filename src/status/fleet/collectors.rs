@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use ha_model::{
-    CollectorRow, Fleet, INTERVAL, ObserverRow, StateRow, UnknownReason, believed_for,
+    CollectorRow, Fleet, INTERVAL, ReporterRow, StateRow, UnknownReason, believed_for,
     declared_interval, is_same_host, may_be_host, meters,
 };
 use ha_support::text::printable;
@@ -88,7 +88,7 @@ impl Reception {
             Some((machine, _port)) => machine,
             None => &row.collector,
         };
-        let is_local = |contact: &Contact| is_same_host(&contact.agent.observer, machine);
+        let is_local = |contact: &Contact| is_same_host(&contact.agent.reporter, machine);
         let has_remote_agent = assigned.iter().any(|contact| !is_local(contact));
 
         let mut ages = Vec::new();
@@ -121,7 +121,7 @@ impl Reception {
 /// An agent's latest contact with a collector.
 #[derive(Debug, Clone)]
 pub(super) struct Contact {
-    pub(crate) agent: ObserverRow,
+    pub(crate) agent: ReporterRow,
     /// The agent's liveness reading, or `None` if it has no readings.
     liveness: Option<LivenessReading>,
 }
@@ -155,13 +155,13 @@ impl Contact {
     pub(crate) fn all_in_fleet(fleet: &Fleet) -> Vec<Contact> {
         let readings = liveness_readings(&fleet.states);
         fleet
-            .observers
+            .reporters
             .iter()
-            .filter(|agent| may_be_host(&agent.observer))
+            .filter(|agent| may_be_host(&agent.reporter))
             .map(|agent| Contact {
                 agent: agent.clone(),
                 liveness: readings
-                    .get(agent.observer.as_str())
+                    .get(agent.reporter.as_str())
                     .map(|row| LivenessReading::from_row(row)),
             })
             .collect()
@@ -185,7 +185,7 @@ impl Contact {
 fn liveness_readings(states: &[StateRow]) -> BTreeMap<&str, &StateRow> {
     let mut readings = BTreeMap::new();
     for row in states {
-        let best = readings.entry(row.observer.as_str()).or_insert(row);
+        let best = readings.entry(row.reporter.as_str()).or_insert(row);
         if shows_liveness_better(row, best) {
             *best = row;
         }
@@ -256,12 +256,12 @@ mod tests {
 
     use super::*;
 
-    fn reading(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
+    fn reading(reporter: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
         let at = UtcTime::from_unix_micros(0);
         StateRow {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             meter: "m".to_owned(),
-            resource_id: observer.to_owned(),
+            resource_id: reporter.to_owned(),
             epoch: 1,
             seq: 1,
             volume: 1.0,
@@ -281,9 +281,9 @@ mod tests {
 
     /// Returns the problem reported for a collector that received these states.
     fn trouble(states: &[StateRow]) -> Option<UnknownReason> {
-        let hosts: BTreeSet<&String> = states.iter().map(|row| &row.observer).collect();
-        let observer = |host: &String| ObserverRow {
-            observer: host.clone(),
+        let hosts: BTreeSet<&String> = states.iter().map(|row| &row.reporter).collect();
+        let reporter = |host: &String| ReporterRow {
+            reporter: host.clone(),
             epoch: 1,
             seq: 1,
             age_seconds: 0.0,
@@ -293,7 +293,7 @@ mod tests {
         };
         let fleet = Fleet {
             now: UtcTime::from_unix_micros(0),
-            observers: hosts.into_iter().map(observer).collect(),
+            reporters: hosts.into_iter().map(reporter).collect(),
             states: states.to_vec(),
             paths: Vec::new(),
             rounds: Vec::new(),

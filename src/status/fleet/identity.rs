@@ -10,7 +10,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-use ha_model::{HostNames, ObserverRow, Resolved};
+use ha_model::{HostNames, ReporterRow, Resolved};
 use ha_support::text::{age, printable};
 
 use super::details::{Details, HostDetails};
@@ -92,7 +92,7 @@ pub fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
 
 /// Returns the agent's host name conflict, if it has one. Each run of an agent has a number, its epoch. The `rival` is
 /// an older run under the same host name that is still reporting.
-pub(super) fn conflict_view(row: &ObserverRow) -> Option<ConflictView> {
+pub(super) fn conflict_view(row: &ReporterRow) -> Option<ConflictView> {
     let rival = row.rival?;
     Some(ConflictView {
         epoch: row.epoch,

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{
-    Fleet, GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
+    Fleet, GatewayStatus, Meter, PathRow, ReporterRow, RoundRow, StateRow, UtcTime, Value,
     may_be_host,
 };
 use ha_support::text::printable;
@@ -33,7 +33,7 @@ pub(super) struct HostRows<'a> {
     /// The instance polls, oldest first.
     pub(crate) rounds: Vec<&'a RoundRow>,
     /// The agent's record, which holds its epoch and its latest contact with a collector.
-    pub(crate) agent_record: Option<&'a ObserverRow>,
+    pub(crate) agent_record: Option<&'a ReporterRow>,
     /// The UUIDs of the host's instances that are also active on another host.
     pub(super) on_two_hosts: BTreeSet<&'a str>,
 }
@@ -96,28 +96,28 @@ impl<'a> HostRows<'a> {
 
 /// Groups the rows by agent. Only a reading or a publisher's row makes an agent known, so the other rows of unknown
 /// agents are dropped. `may_be_host` leaves out the test readings of `compute-ha send-sample`.
-pub(super) fn group_by_observer(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
+pub(super) fn group_by_reporter(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     let mut hosts: BTreeMap<&str, HostRows<'_>> = BTreeMap::new();
     let empty_rows = |host| HostRows::new(fleet.now, host);
-    for row in fleet.states.iter().filter(|row| may_be_host(&row.observer)) {
-        let host = row.observer.as_str();
+    for row in fleet.states.iter().filter(|row| may_be_host(&row.reporter)) {
+        let host = row.reporter.as_str();
         hosts
             .entry(host)
             .or_insert_with(|| empty_rows(host))
             .add(row);
     }
-    for row in fleet.paths.iter().filter(|row| may_be_host(&row.observer)) {
-        let host = row.observer.as_str();
+    for row in fleet.paths.iter().filter(|row| may_be_host(&row.reporter)) {
+        let host = row.reporter.as_str();
         let rows = hosts.entry(host).or_insert_with(|| empty_rows(host));
         rows.paths.push(row);
     }
     for row in &fleet.rounds {
-        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+        if let Some(rows) = hosts.get_mut(row.reporter.as_str()) {
             rows.rounds.push(row);
         }
     }
-    for row in &fleet.observers {
-        if let Some(rows) = hosts.get_mut(row.observer.as_str()) {
+    for row in &fleet.reporters {
+        if let Some(rows) = hosts.get_mut(row.reporter.as_str()) {
             rows.agent_record = Some(row);
         }
     }
@@ -135,7 +135,7 @@ pub(crate) fn recency(row: &StateRow) -> (u64, u64) {
     (row.epoch, row.seq)
 }
 
-/// Whether two readings of one observer belong to the same poll, judging by their timestamps.
+/// Whether two readings of one reporter belong to the same poll, judging by their timestamps.
 pub(super) fn is_same_poll(row: &StateRow, other: &StateRow) -> bool {
     let apart_seconds = row.observed_at.seconds_since(other.observed_at).abs();
     row.epoch == other.epoch && apart_seconds < SAME_ROUND_SECONDS

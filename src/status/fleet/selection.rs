@@ -13,7 +13,7 @@ use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::collectors::{Contact, collector_views};
 use super::details::set_liveness;
-use super::rows::group_by_observer;
+use super::rows::group_by_reporter;
 use super::snapshot::FleetView;
 use super::summary::Contested;
 use super::view::HostView;
@@ -48,7 +48,7 @@ impl Selection {
     /// Adds the agents in a chunk. The chunk must hold all rows of those agents. `contested` names the instances that
     /// run on two hosts, which one chunk alone cannot show.
     pub fn add(&mut self, chunk: &Fleet, contested: &Contested) {
-        for (name, mut rows) in group_by_observer(chunk) {
+        for (name, mut rows) in group_by_reporter(chunk) {
             rows.mark_contested(&contested.0);
             let agent = AgentStatus::with_instances(&rows);
             self.agents.insert(
@@ -93,7 +93,7 @@ impl Selection {
         copy_aliases_and_ambiguous_names(fleet, &mut status);
         status.observers.clear();
         status.collectors.clone_from(&fleet.collectors);
-        set_liveness(&mut status.host_details, liveness.unwrap_or_default());
+        set_liveness(&mut status.host_details, liveness);
         status
     }
 

@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ha_model::{CollectorRow, Fleet, LivenessRows, ObserverRow, UtcTime};
+use ha_model::{CollectorRow, Fleet, LivenessRows, ReporterRow, UtcTime};
 
 use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::claims::{Claim, Duplicates, InstanceKeys};
 use super::collectors::{Contact, collector_views};
 use super::instance_index::{AgentIndex, InstanceIndex};
-use super::rows::group_by_observer;
+use super::rows::group_by_reporter;
 use super::snapshot::FleetView;
 use super::view::HostView;
 
@@ -47,7 +47,7 @@ impl FleetSummary {
         for name in names {
             self.agents.remove(name);
         }
-        for (name, mut rows) in group_by_observer(fleet) {
+        for (name, mut rows) in group_by_reporter(fleet) {
             rows.mark_contested(&self.duplicates.contested);
             let claims: Vec<Claim> = rows.claims().collect();
             let summary = AgentSummary {
@@ -60,7 +60,7 @@ impl FleetSummary {
             self.agents.insert(name.to_owned(), Box::new(summary));
         }
         for contact in Contact::all_in_fleet(fleet) {
-            if let Some(summary) = self.agents.get_mut(&contact.agent.observer) {
+            if let Some(summary) = self.agents.get_mut(&contact.agent.reporter) {
                 summary.contact = Some(contact);
             }
         }
@@ -68,8 +68,8 @@ impl FleetSummary {
 
     /// Updates the time at which an agent was last seen. Returns true if the agent's rows must be read again because it
     /// has restarted or resumed reporting.
-    pub fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
-        let Some(summary) = self.agents.get_mut(&agent.observer) else {
+    pub fn update_contact(&mut self, now: UtcTime, agent: ReporterRow) -> bool {
+        let Some(summary) = self.agents.get_mut(&agent.reporter) else {
             return false;
         };
         summary.advance_to(now);
@@ -158,7 +158,7 @@ impl FleetSummary {
 }
 
 /// Brings a host's view up to date with its agent's latest contact, when no reading has changed its value.
-fn update_last_seen(host: &mut HostView, agent: &ObserverRow) {
+fn update_last_seen(host: &mut HostView, agent: &ReporterRow) {
     host.heard_seconds = Some(agent.age_seconds);
     host.clock_behind_seconds = Some(agent.clock_behind_seconds);
     // The event list uses the heartbeat's age to determine which hosts kept reporting.

@@ -8,7 +8,7 @@ use crate::{FleetView, problem_groups};
 fn row(meter: &str, part: &str, volume: f64, verdict: ReadingStatus) -> StateRow {
     let now = UtcTime::from_unix_micros(0);
     StateRow {
-        observer: "n1".into(),
+        reporter: "n1".into(),
         meter: meter.into(),
         resource_id: format!("n1/{part}").trim_end_matches('/').into(),
         epoch: 1,
@@ -64,7 +64,7 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
         ],
         paths: Vec::new(),
         rounds: Vec::new(),
-        observers: Vec::new(),
+        reporters: Vec::new(),
         collectors: Vec::new(),
     };
     let status = FleetView::new(&fleet, ha_model::LivenessRows::new());

@@ -796,7 +796,7 @@ mod tests {
             states: Vec::new(),
             paths: Vec::new(),
             rounds: Vec::new(),
-            observers: Vec::new(),
+            reporters: Vec::new(),
             collectors: collectors.iter().map(collector).collect(),
         };
         let problems = FleetView::new(&fleet, ha_model::LivenessRows::new())

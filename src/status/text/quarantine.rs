@@ -15,7 +15,7 @@ pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
         "    ID      AGE  REASON                  FROM"
     });
     for row in rows {
-        let sender = printable(row.observer.as_deref().unwrap_or("unnamed sender"));
+        let sender = printable(row.reporter.as_deref().unwrap_or("unnamed sender"));
         let meter = printable(&row.meter);
         let resource = printable(&row.resource_id);
         let id = row.id;
@@ -40,7 +40,7 @@ pub fn message_text(message: &QuarantinedMessage) -> String {
         ),
         ("reason", about.reason.clone()),
         ("detail", about.detail.clone()),
-        ("observer", about.observer.clone().unwrap_or_default()),
+        ("observer", about.reporter.clone().unwrap_or_default()),
         ("meter", about.meter.clone()),
         ("resource", about.resource_id.clone()),
         ("message id", about.message_id.clone()),
@@ -76,7 +76,7 @@ mod tests {
             age_seconds: 300.0,
             reason: "text_too_long".into(),
             detail: "\u{1b}[2J\u{9b}2J".into(),
-            observer: Some("node\u{202e}-1".into()),
+            reporter: Some("node\u{202e}-1".into()),
             meter: "cpu\n".into(),
             resource_id: "ż\u{9b}31m".into(),
             message_id: "m".into(),
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(list_table(&[], &options(80)), "The quarantine is empty.\n");
         let long = Quarantined {
             id: 1_234_567,
-            observer: None,
+            reporter: None,
             meter: "meter".into(),
             resource_id: "x".repeat(60),
             ..row()

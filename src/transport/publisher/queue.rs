@@ -158,7 +158,7 @@ mod tests {
             metadata: Metadata::new(),
         };
         let identity = Identity {
-            observer: "n".into(),
+            reporter: "n".into(),
             epoch: 1,
             seq,
         };

@@ -1,7 +1,7 @@
 //! Authenticates untrusted compact frames and turns them into readings.
 //!
 //! A frame's layout holds the fields that stay the same from poll to poll, with one entry (a series) for each reading.
-//! Its measurements hold each reading's sequence number, timestamp and value. The observer is the host that sent the
+//! Its measurements hold each reading's sequence number, timestamp and value. The reporter is the host that sent the
 //! frame, and the epoch identifies the run of its agent.
 //!
 //! Pure: no I/O and no clock.
@@ -21,7 +21,7 @@ use crate::{Refusal, Verifier, Via};
 
 /// A frame split into its parts. The contents are untrusted until the frame is authenticated.
 pub struct Frame<'a> {
-    pub observer: &'a str,
+    pub reporter: &'a str,
     pub epoch: u64,
     pub path: &'a str,
     key_number: u32,
@@ -53,13 +53,13 @@ impl<'a> Frame<'a> {
         };
         let mut input = Input::new(rest);
         let key_number = input.read_number()?.try_into().map_err(|_| MALFORMED)?;
-        let observer = input.read_literal()?;
+        let reporter = input.read_literal()?;
         let epoch = input.read_number()?;
         let path = input.read_literal()?;
         let layout_length = input.read_number()?;
         let layout = input.read_bytes(layout_length)?;
         Ok(Frame {
-            observer,
+            reporter,
             epoch,
             path,
             key_number,
@@ -79,7 +79,7 @@ impl<'a> Frame<'a> {
 
     /// Checks the MAC.
     pub fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
-        verifier.authenticate_frame(self.observer, self.key_number, |key| {
+        verifier.authenticate_frame(self.reporter, self.key_number, |key| {
             // Constant-time comparison.
             let sum = compute_mac(key, self.signed_bytes);
             sum.verify_truncated_left(self.mac).is_ok()
@@ -111,7 +111,7 @@ impl<'a> Frame<'a> {
 
     /// A hash that is equal for frames whose readings differ only in their measurements and path.
     pub fn layout_id(&self, hasher: &impl BuildHasher) -> u64 {
-        hasher.hash_one((self.observer, self.epoch, self.key_number, self.layout))
+        hasher.hash_one((self.reporter, self.epoch, self.key_number, self.layout))
     }
 
     /// Decodes the changing part of each reading.
@@ -157,10 +157,10 @@ impl<'a> Frame<'a> {
     /// Decodes the readings without checking the MAC. `proof` is the result of [`Frame::authenticate`], and is recorded
     /// in each reading.
     pub fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
-        if !is_host_name(self.observer) {
+        if !is_host_name(self.reporter) {
             return Err(Refusal::NotAHost);
         }
-        let mut layout = LayoutReader::new(self.layout, self.observer, self.path)?;
+        let mut layout = LayoutReader::new(self.layout, self.reporter, self.path)?;
         // A frame has no Ceilometer signature, so its MAC is stored in that field.
         let signature = base16ct::lower::encode_string(self.mac);
         let measurements = self.measurements()?;
@@ -168,7 +168,7 @@ impl<'a> Frame<'a> {
         for measurement in measurements {
             let (series, message_id) = layout.next_series()?;
             let identity = Identity {
-                observer: self.observer.to_owned(),
+                reporter: self.reporter.to_owned(),
                 epoch: self.epoch,
                 seq: measurement.seq,
             };

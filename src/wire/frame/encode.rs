@@ -41,7 +41,7 @@ pub fn frames<'r>(
     let mut readings = readings.into_iter().peekable();
     let mut frames = Vec::new();
     while let Some(first) = readings.next() {
-        let key = signing.mac_key_for(&first.identity.observer);
+        let key = signing.mac_key_for(&first.identity.reporter);
         let key = key.as_deref();
         let mut frame = FrameWriter::new(&first.identity, key, path, signing.source());
         // The first reading is written even if it exceeds the limit.
@@ -72,7 +72,7 @@ pub fn with_measurements(
         messages += 1;
     }
     let mut bytes = out.bytes;
-    append_mac(&mut bytes, signing.mac_key_for(frame.observer).as_deref());
+    append_mac(&mut bytes, signing.mac_key_for(frame.reporter).as_deref());
     Datagram { bytes, messages }
 }
 
@@ -91,7 +91,7 @@ struct FrameWriter<'a> {
     header: Output,
     layout: Output,
     measurements: Output,
-    /// The identity of the first reading, whose observer and epoch all readings of the frame share.
+    /// The identity of the first reading, whose reporter and epoch all readings of the frame share.
     first_identity: &'a Identity,
     /// The reading that was written last. The next reading is encoded relative to it.
     previous: Option<&'a Reading>,
@@ -117,7 +117,7 @@ impl<'a> FrameWriter<'a> {
         let mut header = Output::with_capacity(512);
         header.bytes.extend([MARKER, VERSION]);
         header.write_number(key.map_or(SHARED_KEY_NUMBER, HostKey::number).into());
-        header.write_literal(&first.observer);
+        header.write_literal(&first.reporter);
         header.write_number(first.epoch);
         header.write_literal(path);
         let mut frame = FrameWriter {
@@ -132,8 +132,8 @@ impl<'a> FrameWriter<'a> {
             known_entries: Vec::with_capacity(32),
         };
         // The string table starts with the fixed dictionary `WORDS`. The format defines the next entry to be the
-        // observer, which is the name of the reporting host.
-        frame.known_texts.push(&first.observer);
+        // reporter, which is the name of the reporting host.
+        frame.known_texts.push(&first.reporter);
         frame.write_text(source);
         frame
     }
@@ -143,7 +143,7 @@ impl<'a> FrameWriter<'a> {
     fn try_add(&mut self, reading: &'a Reading, limit: usize) -> bool {
         let identity = &reading.identity;
         let is_same_run = identity.epoch == self.first_identity.epoch
-            && identity.observer == self.first_identity.observer;
+            && identity.reporter == self.first_identity.reporter;
         if !is_same_run || self.reading_count == READINGS_MAX {
             return false;
         }
@@ -214,7 +214,7 @@ impl<'a> FrameWriter<'a> {
             metadata,
         } = &reading.sample;
 
-        let fields = changed_fields(reading, previous, &self.first_identity.observer);
+        let fields = changed_fields(reading, previous, &self.first_identity.reporter);
         self.layout.bytes.push(fields);
 
         let has = |field: u8| fields & field != 0;
@@ -308,13 +308,13 @@ impl<'a> FrameWriter<'a> {
             self.layout.write_count(tags::KNOWN_TEXT, index);
             return;
         }
-        // A string such as `node-1/10.0.0.1` that starts with the observer's name is written without that prefix. Both
+        // A string such as `node-1/10.0.0.1` that starts with the reporter's name is written without that prefix. Both
         // the remainder and the whole string enter the table.
-        if let Some(rest) = text.strip_prefix(self.first_identity.observer.as_str())
+        if let Some(rest) = text.strip_prefix(self.first_identity.reporter.as_str())
             && let Some(rest) = rest.strip_prefix('/')
         {
             self.layout
-                .write_head(tags::SPECIAL, special::OBSERVER_PREFIX);
+                .write_head(tags::SPECIAL, special::REPORTER_PREFIX);
             self.layout.write_literal(rest);
             self.known_texts.push(rest);
         } else if let Some(bits) = parse_uuid(text) {
@@ -328,18 +328,18 @@ impl<'a> FrameWriter<'a> {
 }
 
 /// Returns the [`field`] flags of the fields that a reading's layout entry must contain.
-fn changed_fields(reading: &Reading, previous: Option<&Sample>, observer: &str) -> u8 {
+fn changed_fields(reading: &Reading, previous: Option<&Sample>, reporter: &str) -> u8 {
     let sample = &reading.sample;
     let flag_if = |is_needed: bool, flag: u8| if is_needed { flag } else { 0 };
     let has_explicit_id = reading.message_id != reading.identity.message_id();
     let message_id = flag_if(has_explicit_id, field::MESSAGE_ID);
 
     let Some(previous) = previous else {
-        // The first reading is compared with the format's defaults: no meter, the observer as the resource, no owner
+        // The first reading is compared with the format's defaults: no meter, the reporter as the resource, no owner
         // and no metadata.
         let has_owner = sample.user_id.is_some() || sample.project_id.is_some();
         return field::METER
-            | flag_if(sample.resource_id != observer, field::RESOURCE)
+            | flag_if(sample.resource_id != reporter, field::RESOURCE)
             | flag_if(has_owner, field::OWNER)
             | flag_if(!sample.metadata.is_empty(), field::METADATA)
             | message_id;

@@ -5,7 +5,7 @@
 //!
 //! A back-reference is an index that stands for a string or metadata entry that the frame has already defined, or for a
 //! word of the fixed dictionary. Each value starts with a head: a tag for its type, and an argument such as a length or
-//! an index. The observer is the host that sent the frame.
+//! an index. The reporter is the host that sent the frame.
 //!
 //! Pure: no I/O and no clock.
 
@@ -36,8 +36,8 @@ pub(super) struct Series {
 }
 
 impl Series {
-    /// The defaults that the first reading inherits: no meter, the observer as the resource, no owner and no metadata.
-    fn initial(observer: &str) -> Self {
+    /// The defaults that the first reading inherits: no meter, the reporter as the resource, no owner and no metadata.
+    fn initial(reporter: &str) -> Self {
         Series {
             source: String::new(),
             meter: ReceivedMeter {
@@ -45,7 +45,7 @@ impl Series {
                 kind: None,
                 unit: None,
             },
-            resource_id: observer.to_owned(),
+            resource_id: reporter.to_owned(),
             user_id: None,
             project_id: None,
             metadata: Arc::new(Value::Map(Vec::new())),
@@ -78,7 +78,7 @@ struct KnownEntry {
 /// Reads a layout, one series at a time.
 pub(super) struct LayoutReader<'a> {
     input: Input<'a>,
-    observer: &'a str,
+    reporter: &'a str,
     /// The strings defined so far. Their indexes follow those of [`WORDS`].
     known_texts: Vec<Cow<'a, str>>,
     /// The metadata entries defined so far.
@@ -90,24 +90,24 @@ pub(super) struct LayoutReader<'a> {
     /// The memory charged for the metadata in `current`. It is charged again for each reading that inherits the
     /// metadata.
     metadata_bytes: usize,
-    /// The combined length of the observer's name and the path, of which each reading gets its own copy.
+    /// The combined length of the reporter's name and the path, of which each reading gets its own copy.
     header_bytes: usize,
 }
 
 impl<'a> LayoutReader<'a> {
-    pub(super) fn new(layout: &'a [u8], observer: &'a str, path: &str) -> Result<Self, Refusal> {
+    pub(super) fn new(layout: &'a [u8], reporter: &'a str, path: &str) -> Result<Self, Refusal> {
         let mut known_texts = Vec::with_capacity(32);
-        // The format defines the observer's name as the first string after the dictionary.
-        known_texts.push(Cow::Borrowed(observer));
+        // The format defines the reporter's name as the first string after the dictionary.
+        known_texts.push(Cow::Borrowed(reporter));
         let mut reader = LayoutReader {
             input: Input::new(layout),
-            observer,
+            reporter,
             known_texts,
             known_entries: Vec::with_capacity(16),
-            current: Series::initial(observer),
+            current: Series::initial(reporter),
             charged_bytes: 0,
             metadata_bytes: 0,
-            header_bytes: observer.len() + path.len(),
+            header_bytes: reporter.len() + path.len(),
         };
         // A layout starts with Ceilometer's sample source, which all its readings share.
         reader.current.source = reader.read_text()?;
@@ -276,11 +276,11 @@ impl<'a> LayoutReader<'a> {
             (tags::SPECIAL, special::UUID) => {
                 hyphenated(u128::from_be_bytes(self.input.read_array()?)).into()
             }
-            (tags::SPECIAL, special::OBSERVER_PREFIX) => {
+            (tags::SPECIAL, special::REPORTER_PREFIX) => {
                 let rest = self.input.read_literal()?;
                 // Two strings enter the table: first the part after the slash, and then the whole text.
                 self.known_texts.push(rest.into());
-                [self.observer, rest].join("/").into()
+                [self.reporter, rest].join("/").into()
             }
             _ => return Err(MALFORMED),
         };

@@ -1,10 +1,10 @@
 //! Encodes and decodes compact frames: several readings of one agent under one MAC.
 //!
 //! ```text
-//! 0xc1 | version | key number | observer | epoch | path | layout | measurements | MAC
+//! 0xc1 | version | key number | reporter | epoch | path | layout | measurements | MAC
 //! ```
 //!
-//! The observer is the host that sends the frame, the epoch is its agent's start time in Unix milliseconds, and the
+//! The reporter is the host that sends the frame, the epoch is its agent's start time in Unix milliseconds, and the
 //! path is the URL of the publisher. The measurements are each reading's sequence number, timestamp and value.
 //!
 //! A frame is self-contained, so a receiver needs no earlier frame. It is small because each reading lists only the

@@ -10,7 +10,7 @@ use super::{Frame, Measurement};
 #[derive(Debug, Clone, PartialEq)]
 pub struct RepeatedFrame {
     pub datagram: Box<[u8]>,
-    pub observer: String,
+    pub reporter: String,
     pub epoch: u64,
     pub path: String,
     pub proof: Proof,

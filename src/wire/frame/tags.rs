@@ -39,7 +39,7 @@ pub(super) mod special {
     /// Sixteen bytes follow, which encode a lower-case UUID string with hyphens.
     pub(in super::super) const UUID: u64 = 6;
     /// A string follows, to which the sending host's name and a slash are prepended, as in `node-1/10.0.0.1`.
-    pub(in super::super) const OBSERVER_PREFIX: u64 = 7;
+    pub(in super::super) const REPORTER_PREFIX: u64 = 7;
 }
 
 /// The dictionary of frequent strings. The first sixteen encode as one byte. The list is part of the format: never edit

@@ -140,7 +140,7 @@ fn all_readiness_messages() -> Vec<String> {
 fn outdated_reading() -> Received {
     Received {
         identity: Some(Identity {
-            observer: "n".to_owned(),
+            reporter: "n".to_owned(),
             epoch: 1,
             seq: 1,
         }),

@@ -34,8 +34,8 @@ mod intake {
     }
 
     /// A signed message whose volume was then changed from 1 to 0.
-    fn forged(observer: &str, seq: u64) -> Vec<u8> {
-        let mut datagram = signed(&reading(observer, seq));
+    fn forged(reporter: &str, seq: u64) -> Vec<u8> {
+        let mut datagram = signed(&reading(reporter, seq));
         let name = b"counter_volume";
         let at = datagram
             .windows(name.len())
@@ -112,15 +112,15 @@ mod intake {
 
     #[test]
     fn flood_is_stored_exactly_once_and_every_datagram_is_counted() {
-        const OBSERVERS: u64 = 100;
+        const REPORTERS: u64 = 100;
         const EACH: u64 = 100;
         let site = Loopback::new();
         let _collector = site.collector();
-        // Send each reading over two paths, interleaving the observers: 20,000 datagrams.
+        // Send each reading over two paths, interleaving the reporters: 20,000 datagrams.
         let mut sent = 0;
         for seq in 1..=EACH {
-            for observer in 1..=OBSERVERS {
-                let reading = reading(&format!("node-{observer}"), seq);
+            for reporter in 1..=REPORTERS {
+                let reading = reading(&format!("node-{reporter}"), seq);
                 for path in ["udp://storage", "udp://management"] {
                     site.send(&signed_with(&reading, path, SECRET));
                     sent += 1;
@@ -147,10 +147,10 @@ mod intake {
         if received == sent + 1 {
             assert_eq!(
                 (stored, duplicates),
-                (OBSERVERS * EACH + 1, OBSERVERS * EACH)
+                (REPORTERS * EACH + 1, REPORTERS * EACH)
             );
             let states = format!("SELECT count(*) FROM ha_present WHERE seq = {EACH}");
-            assert_eq!(site.number(&states), OBSERVERS);
+            assert_eq!(site.number(&states), REPORTERS);
         }
     }
 

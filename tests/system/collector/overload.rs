@@ -63,19 +63,19 @@ fn wait_until_settled(site: &Loopback) {
 
 #[test]
 fn overload_stores_newest_states_first_and_counts_lost_history() {
-    const OBSERVERS: u64 = 300;
+    const REPORTERS: u64 = 300;
     const EACH: u64 = 100;
     let site = Loopback::new();
     let _collector = site.collector_with(&format!("batch_size = {BATCH}"));
     let lock = Lock::hold(&site.database());
     let rounds = (1..=EACH).flat_map(|seq| {
-        (1..=OBSERVERS).map(move |observer| reading(&format!("node-{observer}"), seq))
+        (1..=REPORTERS).map(move |reporter| reading(&format!("node-{reporter}"), seq))
     });
     let readings: Vec<Reading> = rounds.collect();
     send(&site, &readings);
     let lost = dropped(&site, "queue_full");
     assert!(
-        (OBSERVERS * EACH - WAITING - 2 * BATCH..=OBSERVERS * EACH - WAITING).contains(&lost),
+        (REPORTERS * EACH - WAITING - 2 * BATCH..=REPORTERS * EACH - WAITING).contains(&lost),
         "{lost} lost: a batch is being stored, another may be ready, and the queue is full"
     );
     assert_eq!(dropped(&site, "state_lost"), 0);
@@ -83,15 +83,15 @@ fn overload_stores_newest_states_first_and_counts_lost_history() {
     wait_until_settled(&site);
 
     let newest = format!("SELECT count(*) FROM ha_present WHERE seq = {EACH}");
-    assert_eq!(site.number(&newest), OBSERVERS, "the newest of each");
+    assert_eq!(site.number(&newest), REPORTERS, "the newest of each");
     let samples = site.number("SELECT count(*) FROM sample");
-    assert_eq!(samples, OBSERVERS * EACH - lost);
+    assert_eq!(samples, REPORTERS * EACH - lost);
     assert_eq!(dropped(&site, "queue_full"), lost);
     site.assert_no_duplicate_samples();
     let ahead = site.metric(Daemon::Collector, "states_moved_ahead_total");
     // If the first batch fills slowly, some states are already in flight when the database stalls.
     assert!(
-        (OBSERVERS..2 * OBSERVERS).contains(&ahead),
+        (REPORTERS..2 * REPORTERS).contains(&ahead),
         "{ahead} moved ahead of history"
     );
 }

@@ -86,7 +86,7 @@ on_each_engine! {
     }
 }
 
-/// Starts a fleet with an observer that sends to these collectors, and waits until it is registered.
+/// Starts a fleet with a reporter that sends to these collectors, and waits until it is registered.
 fn fleet(sites: &[Loopback], server: &Server, hosts: u64) -> Process {
     let publishers = sites
         .iter()

@@ -76,14 +76,14 @@ fn sample(meter: Meter, resource: &str, seconds_ago: i64) -> Sample {
     Sample::new(meter, Volume::Int(1), resource, at, metadata)
 }
 
-fn reading(observer: &str, seq: u64, sample: Sample) -> Reading {
+fn reading(reporter: &str, seq: u64, sample: Sample) -> Reading {
     Reading {
         identity: Identity {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             epoch: 7,
             seq,
         },
-        message_id: format!("{observer}-{seq}"),
+        message_id: format!("{reporter}-{seq}"),
         sample,
     }
 }
@@ -608,7 +608,7 @@ fn a_replaced_key_is_refused_after_a_reload() {
 }
 
 #[test]
-fn an_observer_may_report_on_other_hosts_only_through_probe_meters() {
+fn a_reporter_may_report_on_other_hosts_only_through_probe_meters() {
     let own = signing(Some(key("c", 1)));
     let probe = reading("c", 1, sample(meters::HOST_CONNECTIVITY, "n", 0));
     receive(&verifier(), &ha_wire::encode(&probe, PATH, &own)).unwrap();

@@ -590,7 +590,7 @@ mod store {
                 assert_eq!((state.epoch, state.seq), (EPOCH, seq));
                 assert_eq!(
                     (
-                        state.observer.as_str(),
+                        state.reporter.as_str(),
                         state.meter.as_str(),
                         state.resource_id.as_str()
                     ),
@@ -873,7 +873,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn an_observer_has_a_bounded_number_of_paths(scratch: Scratch) {
+        async fn a_reporter_has_a_bounded_number_of_paths(scratch: Scratch) {
             let db = scratch.open().await;
             for number in 1..=40 {
                 let path = format!("path-{number:02}");
@@ -1116,12 +1116,12 @@ mod order {
 
     use crate::support::store::*;
 
-    /// A message's observer, epoch and sequence number, whether it uses the first path, and whether it comes from an
+    /// A message's reporter, epoch and sequence number, whether it uses the first path, and whether it comes from an
     /// agent.
     type Sent = (u8, u64, u64, bool, bool);
 
-    fn message((observer, epoch, seq, first_path, numbered): Sent) -> Received {
-        let received = reading_of(&format!("node-{observer}"), epoch, seq);
+    fn message((reporter, epoch, seq, first_path, numbered): Sent) -> Received {
+        let received = reading_of(&format!("node-{reporter}"), epoch, seq);
         if !numbered {
             return as_plain_sample(received);
         }
@@ -1155,7 +1155,7 @@ mod order {
             };
             let order = (identity.epoch, identity.seq);
             let fresh = (identity.epoch, identity.seq, volume, BTreeSet::new());
-            let key = (identity.observer.clone(), message.resource_id.clone());
+            let key = (identity.reporter.clone(), message.resource_id.clone());
             let state = outcome.states.entry(key).or_insert_with(|| fresh.clone());
             if (state.0, state.1) < order {
                 *state = fresh;
@@ -1165,7 +1165,7 @@ mod order {
             }
             let newest = outcome
                 .paths
-                .entry((identity.observer.clone(), path.clone()))
+                .entry((identity.reporter.clone(), path.clone()))
                 .or_default();
             *newest = order.max(*newest);
         }
@@ -1187,7 +1187,7 @@ mod order {
         let mut runs: BTreeMap<(String, String), Run> = BTreeMap::new();
         for message in all {
             let identity = message.identity.as_ref().unwrap();
-            let key = (identity.observer.clone(), message.resource_id.clone());
+            let key = (identity.reporter.clone(), message.resource_id.clone());
             let run = runs.entry(key).or_default();
             *run = match *run {
                 (last, ..) if last == order(message) => *run,
@@ -1211,7 +1211,7 @@ mod order {
             };
             let order = (identity.epoch, identity.seq);
             if seen.insert(identity.clone()) {
-                let key = (&identity.observer, &message.resource_id);
+                let key = (&identity.reporter, &message.resource_id);
                 let state = newest.entry(key).or_insert(order);
                 late += usize::from(*state > order);
                 *state = order.max(*state);
@@ -1226,7 +1226,7 @@ mod order {
         let history: BTreeSet<String> = history.into_iter().collect();
         assert_eq!(history.len(), count, "something was stored twice");
         let states = db.fleet().await.unwrap().states.into_iter().map(|state| {
-            let key = (state.observer, state.resource_id);
+            let key = (state.reporter, state.resource_id);
             (key, (state.epoch, state.seq, state.volume, state.paths))
         });
         let paths = scratch
@@ -1271,7 +1271,7 @@ mod order {
         assert_eq!(outcome(scratch, &dbs[0]).await, expected);
         let (received, is_in_order) = (rounds(&sent), sent.is_sorted_by_key(order));
         for state in dbs[0].fleet().await.unwrap().states {
-            let received = received[&(state.observer.clone(), state.resource_id.clone())];
+            let received = received[&(state.reporter.clone(), state.resource_id.clone())];
             let is_right = if is_in_order {
                 state.rounds == received
             } else {
@@ -1667,7 +1667,7 @@ mod contract {
             let rounds: std::collections::BTreeMap<_, _> = fleet
                 .rounds
                 .iter()
-                .map(|round| (round.observer.as_str(), (round.seq, round.missing)))
+                .map(|round| (round.reporter.as_str(), (round.seq, round.missing)))
                 .collect();
             assert_eq!(rounds["lossy"], (6, 1));
             assert_eq!(rounds["moved"], (5, 0));

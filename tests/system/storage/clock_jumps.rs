@@ -94,7 +94,7 @@ on_each_engine! {
 on_each_engine! {
     async fn clock_skew_does_not_hide_a_silence_after_a_collector_restart(scratch: Scratch) {
         let mut fleet = Fleet::start(scratch).await;
-        let clocks_off = vec![ClockOff { observer: "0".to_owned(), epoch: 1, age: Duration::ZERO }];
+        let clocks_off = vec![ClockOff { reporter: "0".to_owned(), epoch: 1, age: Duration::ZERO }];
         fleet.prove(CollectorHeartbeat { clocks_off, ..collector_heartbeat(false) }).await;
         fleet.collector = ListeningCollector::new("ctl", "ctl");
         fleet.correct_clock().await;

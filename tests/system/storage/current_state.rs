@@ -1,4 +1,4 @@
-//! Tests observers and identity conflicts, reading ages, instance rounds, host removal and the change cursor.
+//! Tests reporters and identity conflicts, reading ages, instance rounds, host removal and the change cursor.
 
 use std::sync::{Arc, LazyLock};
 
@@ -35,7 +35,7 @@ mod identity {
             ];
             let report = db.store(&late).await.unwrap();
             assert_eq!((report.stored, report.conflicts), (3, vec![]));
-            assert_eq!(db.fleet().await.unwrap().observers[0].rival, None);
+            assert_eq!(db.fleet().await.unwrap().reporters[0].rival, None);
 
             for (seq, seconds_ago) in [(5, 3), (6, 2)] {
                 // The second iteration uses the cache.
@@ -45,18 +45,18 @@ mod identity {
                 let [conflict] = &report.conflicts[..] else {
                     panic!("{report:?}");
                 };
-                assert_eq!(conflict.observer, "n");
+                assert_eq!(conflict.reporter, "n");
                 assert_eq!((conflict.epoch, conflict.rival_epoch), (2, 1));
                 // A duplicate does not report the conflict again.
                 let again = db.store(&[by_path("other", rival)]).await.unwrap();
                 assert_eq!(again.conflicts, []);
             }
             let fleet = db.fleet().await.unwrap();
-            let [observer] = &fleet.observers[..] else {
+            let [reporter] = &fleet.reporters[..] else {
                 panic!("{fleet:?}");
             };
-            assert_eq!((observer.epoch, observer.seq), (2, 1));
-            let rival = observer.rival.unwrap();
+            assert_eq!((reporter.epoch, reporter.seq), (2, 1));
+            let rival = reporter.rival.unwrap();
             assert_eq!(rival.epoch, 1);
             assert!((2.0..60.0).contains(&rival.age_seconds), "{rival:?}");
             let verdicts = "SELECT verdict, reason FROM ha_present";
@@ -64,7 +64,7 @@ mod identity {
 
             // A reading of the newest epoch does not end the conflict.
             db.store(&[arrived(0, reading_of("n", 2, 2))]).await.unwrap();
-            assert!(db.fleet().await.unwrap().observers[0].rival.is_some());
+            assert!(db.fleet().await.unwrap().reporters[0].rival.is_some());
             let other = Database::open(&scratch.url).await.unwrap();
             let report = other
                 .store(&[arrived(1, reading_of("n", 1, 7))])
@@ -111,9 +111,9 @@ mod identity {
                 };
                 db.store(&[reading]).await.unwrap();
             }
-            let observers = db.fleet().await.unwrap().observers;
-            assert_eq!(observers[0].seq, 3);
-            let behind = observers[0].clock_behind_seconds;
+            let reporters = db.fleet().await.unwrap().reporters;
+            assert_eq!(reporters[0].seq, 3);
+            let behind = reporters[0].clock_behind_seconds;
             assert!((40.0..55.0).contains(&behind), "{behind}");
         }
     }
@@ -344,7 +344,7 @@ mod rounds {
             "SELECT observer, resource, place FROM ha_present WHERE meter = 'instance.state'";
         for row in scratch.cells(places).await {
             let [host, uuid, place] = [0, 1, 2].map(|cell: usize| row[cell].clone().unwrap());
-            let is_of = |message: &&Received| message.identity.as_ref().unwrap().observer == host;
+            let is_of = |message: &&Received| message.identity.as_ref().unwrap().reporter == host;
             let rounds = arrived.iter().filter(is_of);
             let rounds = rounds.filter(|message| message.resource_id == host);
             let Some(round) = rounds.max_by_key(|message| order(message)) else {
@@ -400,16 +400,16 @@ mod rounds {
         assert_eq!(scratch.query_lines(ROUNDS).await, newest);
         let found: BTreeSet<String> = scratch.query_lines(CONFIRMED).await.into_iter().collect();
         assert_eq!(found, confirmed);
-        let observers = dbs[0].fleet().await.unwrap().observers.into_iter();
-        let greatest = observers.map(|row| (row.observer, row.epoch, row.seq));
+        let reporters = dbs[0].fleet().await.unwrap().reporters.into_iter();
+        let greatest = reporters.map(|row| (row.reporter, row.epoch, row.seq));
         let mut expected: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         for identity in messages.into_iter().filter_map(|message| message.identity) {
-            let order = expected.entry(identity.observer).or_default();
+            let order = expected.entry(identity.reporter).or_default();
             *order = (*order).max((identity.epoch, identity.seq));
         }
         let expected = expected
             .into_iter()
-            .map(|(observer, (epoch, seq))| (observer, epoch, seq));
+            .map(|(reporter, (epoch, seq))| (reporter, epoch, seq));
         assert!(greatest.eq(expected));
     }
 
@@ -459,7 +459,7 @@ mod forget {
         dry_run: false,
     };
 
-    /// Selects the current-state rows of all observers.
+    /// Selects the current-state rows of all reporters.
     const CURRENT_STATE: &str = "SELECT observer, meter, resource_id FROM ha_state \
         UNION ALL SELECT observer, 'path', path FROM ha_path \
         UNION ALL SELECT observer, 'round', '' FROM ha_instance_round \
@@ -556,7 +556,7 @@ mod forget {
                 states_of_others: 4,
                 paths: 2,
                 rounds: 1,
-                observers: 1,
+                reporters: 1,
                 last_heard_seconds: forgotten.last_heard_seconds,
             };
             assert_eq!(forgotten, expected);
@@ -614,13 +614,13 @@ mod forget {
                 db.store(&[message]).await.unwrap();
                 let outcome = db.forget("n-1", OPTIONS).await.unwrap();
                 let Forgetting::HeardLately {
-                    observer,
+                    reporter,
                     age_seconds,
                 } = outcome
                 else {
                     panic!("{outcome:?}");
                 };
-                assert_eq!(observer, by);
+                assert_eq!(reporter, by);
                 assert!((0.0..60.0).contains(&age_seconds));
                 assert_eq!(scratch.query_lines(CURRENT_STATE).await, before);
             }

@@ -68,10 +68,10 @@ on_each_engine! {
         db.store(&[plain]).await.unwrap();
         let rows = db.quarantined().await.unwrap();
         assert_eq!(rows.len(), 2);
-        assert_eq!(rows[0].observer, None, "the newest first");
+        assert_eq!(rows[0].reporter, None, "the newest first");
         assert_eq!(rows[0].reason, "text_too_long");
         let row = &rows[1];
-        assert_eq!(row.observer.as_deref(), Some("n"));
+        assert_eq!(row.reporter.as_deref(), Some("n"));
         assert_eq!(
             (row.meter.as_str(), row.resource_id.as_str()),
             ("storage_connectivity", "n")
@@ -331,7 +331,7 @@ async fn run(scratch: &Scratch, db: &Database, sent: Vec<(u8, bool)>, cuts: Vec<
         .filter(|message| stored.contains(&message.message_id))
         .filter_map(|message| message.identity.as_ref().map(|Identity { seq, .. }| *seq));
     let fleet = db.fleet().await.unwrap();
-    assert_eq!(fleet.observers.first().map(|row| row.seq), newest.max());
+    assert_eq!(fleet.reporters.first().map(|row| row.seq), newest.max());
 }
 
 on_each_engine! {

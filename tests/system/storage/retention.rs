@@ -84,8 +84,8 @@ async fn add(scratch: &Scratch, ages: &[(i64, usize)]) {
     }
 }
 
-fn reading(observer: &str, seq: u64) -> Received {
-    reading_of(observer, EPOCH, seq)
+fn reading(reporter: &str, seq: u64) -> Received {
+    reading_of(reporter, EPOCH, seq)
 }
 
 /// Runs a pass to completion, retrying transient errors as a collector does.
@@ -272,8 +272,8 @@ on_each_engine! {
 
     async fn deduplication_records_of_a_removed_host_expire_after_a_day(scratch: Scratch) {
         let db = scratch.open().await;
-        for observer in ["forgotten", "observed", "stated"] {
-            db.store(&[reading(observer, 1)]).await.unwrap();
+        for reporter in ["forgotten", "observed", "stated"] {
+            db.store(&[reading(reporter, 1)]).await.unwrap();
         }
         scratch
             .run(
@@ -423,11 +423,11 @@ mod long {
 
     /// The readings of one host in one round of the shipped pipeline: two gateways, five instances.
     fn round(host: u64, step: u64, seq: &mut u64) -> Vec<Received> {
-        let observer = format!("compute-{host:03}");
+        let reporter = format!("compute-{host:03}");
         let mut all = Vec::new();
         let mut put = |meter: &str, resource: String, metadata: Vec<(&str, String)>| {
             *seq += 1;
-            let mut received = reading(&observer, *seq);
+            let mut received = reading(&reporter, *seq);
             // Use message IDs of realistic length.
             received.message_id = format!("{host:08x}-0000-4000-8000-{seq:012x}");
             received.meter.name = meter.to_owned();
@@ -441,14 +441,14 @@ mod long {
             .into();
             all.push(received);
         };
-        let tags = || vec![("node", observer.clone()), ("cluster", "west".to_owned())];
-        put("storage_connectivity", observer.clone(), tags());
-        put("compute.heartbeat", observer.clone(), tags());
-        put("hypervisor.connectivity", observer.clone(), tags());
-        put("instance.round", observer.clone(), tags());
+        let tags = || vec![("node", reporter.clone()), ("cluster", "west".to_owned())];
+        put("storage_connectivity", reporter.clone(), tags());
+        put("compute.heartbeat", reporter.clone(), tags());
+        put("hypervisor.connectivity", reporter.clone(), tags());
+        put("instance.round", reporter.clone(), tags());
         for gateway in ["10.0.0.1", "10.0.0.2"] {
             for meter in ["loss_ratio", "rtt", "status"] {
-                let resource = format!("{observer}/{gateway}");
+                let resource = format!("{reporter}/{gateway}");
                 put(&format!("storage_gateway.{meter}"), resource, tags());
             }
         }

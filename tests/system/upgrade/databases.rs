@@ -223,7 +223,7 @@ on_each_engine! {
             let db = Database::open(&scratch.url).await.unwrap();
             assert_eq!(db.is_taken_over().await.unwrap(), is_legacy, "release 0.1 expired no history");
             let states = db.fleet().await.unwrap().states;
-            let epoch = states.iter().find(|state| state.observer == "node-2").unwrap().epoch;
+            let epoch = states.iter().find(|state| state.reporter == "node-2").unwrap().epoch;
             let report = db.store(&[1, 1000].map(|seq| reading_of("node-2", epoch, seq))).await.unwrap();
             assert_eq!((report.duplicates, report.moved), (1, 1), "{release}");
             db.close().await;

@@ -180,7 +180,7 @@ impl<'a> DatagramVerifier<'a> {
         // The frame is accepted.
         let first = measurements.first()?;
         let mut identity = Identity {
-            observer: frame.observer.to_owned(),
+            reporter: frame.reporter.to_owned(),
             epoch: frame.epoch,
             seq: first.seq,
         };
@@ -197,7 +197,7 @@ impl<'a> DatagramVerifier<'a> {
         );
         let frame = RepeatedFrame {
             datagram: datagram.into(),
-            observer: identity.observer,
+            reporter: identity.reporter,
             epoch: frame.epoch,
             path: frame.path.to_owned(),
             proof,
@@ -268,14 +268,14 @@ impl<'a> DatagramVerifier<'a> {
         for without_room in self.inlet.release_earlier_frames(readings, from, now) {
             self.queue_messages(without_room.readings(), arrived);
         }
-        self.inlet.mark_urgent(frame.observer, now);
+        self.inlet.mark_urgent(frame.reporter, now);
     }
 
     /// Records the host that a wholly refused datagram names, so that the host is not mistaken for a silent one.
     fn record_refused_host(&self, datagram: &[u8], refusal: Refusal, now: Instant) {
         if let Ok(frame) = Frame::open(datagram) {
             self.health
-                .record_refused_host(frame.observer, refusal, now);
+                .record_refused_host(frame.reporter, refusal, now);
         } else if let Some(Ok(first)) = ha_wire::msgpack::messages(datagram).first() {
             self.health.record_refused_message(first, refusal, now);
         }

@@ -62,7 +62,7 @@ pub(super) fn bytes_of(message: &Received) -> usize {
         text_bytes += optional_text.as_deref().map_or(0, str::len);
     }
     if let Some(identity) = identity {
-        text_bytes += identity.observer.len();
+        text_bytes += identity.reporter.len();
     }
     size_of::<Received>() + text_bytes + bytes_of_value(metadata)
 }

@@ -18,12 +18,12 @@ const DOWNSAMPLED: Limits = Limits {
 };
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Builds a message with this ID and, if given, (observer, resource, sequence number).
+/// Builds a message with this ID and, if given, (reporter, resource, sequence number).
 fn message(id: usize, numbered: Option<(u8, u8, u64)>, padding: usize) -> Received {
-    let (observer, resource, seq) = numbered.unwrap_or_default();
+    let (reporter, resource, seq) = numbered.unwrap_or_default();
     Received {
         identity: numbered.map(|_| Identity {
-            observer: observer.to_string(),
+            reporter: reporter.to_string(),
             epoch: 1,
             seq,
         }),
@@ -47,11 +47,11 @@ fn message(id: usize, numbered: Option<(u8, u8, u64)>, padding: usize) -> Receiv
     }
 }
 
-/// Wraps a message for queueing, with its observer as the sender.
+/// Wraps a message for queueing, with its reporter as the sender.
 fn arrived(message: Received, at: Instant) -> Arrived {
-    let observer = message.identity.as_ref().map(|identity| &identity.observer);
+    let reporter = message.identity.as_ref().map(|identity| &identity.reporter);
     Arrived {
-        sender: observer.map_or(9, |observer| observer.parse().unwrap()),
+        sender: reporter.map_or(9, |reporter| reporter.parse().unwrap()),
         message: Arc::new(message),
         at,
         receipt: None,
@@ -116,12 +116,12 @@ struct Given {
     newest: BTreeMap<StateKey, u64>,
 }
 
-/// An observer and a resource.
+/// A reporter and a resource.
 type StateKey = (String, String);
 
 fn key(message: &Received) -> Option<(StateKey, u64)> {
     let identity = message.identity.as_ref()?;
-    let key = (identity.observer.clone(), message.resource_id.clone());
+    let key = (identity.reporter.clone(), message.resource_id.clone());
     Some((key, identity.seq))
 }
 
@@ -144,11 +144,11 @@ impl Given {
             let id = message.message_id.parse().unwrap();
             if index < from_udp {
                 record_newest(&mut self.newest, &message);
-                let observer = message
+                let reporter = message
                     .identity
                     .as_ref()
-                    .map(|identity| identity.observer.clone());
-                self.history.push((observer, id));
+                    .map(|identity| identity.reporter.clone());
+                self.history.push((reporter, id));
             } else {
                 self.kept.push(id);
             }
@@ -188,8 +188,8 @@ fn heartbeat_completes_after_each_sender_is_served_and_does_not_count_as_queued(
     );
     assert_eq!(waiting.take_states(LIMITS).heartbeat, Some(1));
     assert_eq!(waiting.due(LIMITS, false, now), Due::Nothing);
-    for observer in 0..2 {
-        let message = arrived(message(0, Some((observer, 0, 1)), 0), now);
+    for reporter in 0..2 {
+        let message = arrived(message(0, Some((reporter, 0, 1)), 0), now);
         assert!(waiting.push(message).is_ok());
     }
     waiting.push_heartbeat(2);
@@ -396,9 +396,9 @@ fn with_downsampling_batches_get_as_many_messages_as_the_last_state_update() {
     let start = clock::now();
     let late = start + STATE_AFTER;
     let mut waiting = filled(8, start);
-    let alone = |observer| arrived(message(0, Some((observer, 0, 1)), 0), start);
-    for observer in 10..13 {
-        assert!(waiting.push_state_only(alone(observer)));
+    let alone = |reporter| arrived(message(0, Some((reporter, 0, 1)), 0), start);
+    for reporter in 10..13 {
+        assert!(waiting.push_state_only(alone(reporter)));
     }
     assert_eq!(waiting.due(DOWNSAMPLED, false, late), Due::States);
     assert_eq!(waiting.take_states(DOWNSAMPLED).alone.len(), 3);
@@ -415,11 +415,11 @@ fn live_states_wait_for_at_most_one_backlog_batch() {
     let start = clock::now();
     let (tickets, _settlements) = receipts();
     let mut waiting = WriteQueue::default();
-    let message_of = |observer| message(0, Some((observer, 0, 1)), 0);
-    for observer in 0..12 {
-        assert!(waiting.push_state_only(arrived(message_of(observer), start)));
+    let message_of = |reporter| message(0, Some((reporter, 0, 1)), 0);
+    for reporter in 0..12 {
+        assert!(waiting.push_state_only(arrived(message_of(reporter), start)));
         waiting
-            .push(kept(message_of(observer), start, &tickets))
+            .push(kept(message_of(reporter), start, &tickets))
             .unwrap();
     }
     assert_eq!(waiting.take_states(DOWNSAMPLED).alone.len(), 12);
@@ -494,8 +494,8 @@ fn long_batch_timeout_does_not_delay_state_updates() {
 fn flooding_sender_does_not_delay_other_senders() {
     let start = clock::now();
     let mut waiting = WriteQueue::default();
-    let reading = |observer, id: usize| {
-        let mut message = message(id, Some((observer, 0, 1)), 0);
+    let reading = |reporter, id: usize| {
+        let mut message = message(id, Some((reporter, 0, 1)), 0);
         message.resource_id = id.to_string();
         arrived(message, start)
     };
@@ -507,7 +507,7 @@ fn flooding_sender_does_not_delay_other_senders() {
     waiting.push(reading(1, 0)).unwrap();
     let is_other = |message: &Arc<Received>| {
         let identity = message.identity.as_ref();
-        identity.is_some_and(|identity| identity.observer == "1")
+        identity.is_some_and(|identity| identity.reporter == "1")
     };
     let states = waiting.take_states(LIMITS);
     assert!(states.waiting.iter().any(is_other));

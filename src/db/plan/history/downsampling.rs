@@ -47,7 +47,7 @@ impl From<Duration> for Downsampling {
 /// A state's newest sample in history.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct NewestSample {
-    /// When the sample was taken, by the observer's clock.
+    /// When the sample was taken, by the reporter's clock.
     pub(crate) at: i64,
     /// The sample's value.
     pub(crate) volume: f64,
@@ -86,8 +86,8 @@ impl Downsampling {
     }
 
     /// Whether two timestamps of a host lie in different periods.
-    pub(crate) fn differ_in_period(self, observer: &str, first: i64, second: i64) -> bool {
-        let number = |at| period_number(observer, at, self.period_micros.max(1));
+    pub(crate) fn differ_in_period(self, reporter: &str, first: i64, second: i64) -> bool {
+        let number = |at| period_number(reporter, at, self.period_micros.max(1));
         number(first) != number(second)
     }
 
@@ -138,8 +138,8 @@ impl Downsampling {
             return SampleNeed::Due;
         };
         let reading_period =
-            period_number(reading.observer, reading.observed_at.unix_micros(), period);
-        let sampled_period = period_number(reading.observer, newest.at, period);
+            period_number(reading.reporter, reading.observed_at.unix_micros(), period);
+        let sampled_period = period_number(reading.reporter, newest.at, period);
         let is_due = match reading_period.cmp(&sampled_period) {
             Ordering::Greater => true,
             Ordering::Equal => false,
@@ -219,15 +219,15 @@ fn is_instance_change(
 }
 
 /// The number of the period in which a host's timestamp lies.
-pub(crate) fn period_number(observer: &str, at: i64, period: i64) -> i64 {
-    at.saturating_sub(period_offset(observer))
+pub(crate) fn period_number(reporter: &str, at: i64, period: i64) -> i64 {
+    at.saturating_sub(period_offset(reporter))
         .div_euclid(period)
 }
 
 /// The offset at which a host's downsampling periods begin. It is derived from the name, to stagger the hosts.
-fn period_offset(observer: &str) -> i64 {
+fn period_offset(reporter: &str) -> i64 {
     let mut hasher = DefaultHasher::new();
-    observer.hash(&mut hasher);
+    reporter.hash(&mut hasher);
     (hasher.finish() % SPREAD_MICROS).cast_signed()
 }
 
@@ -235,7 +235,7 @@ fn period_offset(observer: &str) -> i64 {
 /// such reading or two.
 fn is_first_of_period(period: i64, reading: &AgentReading<'_>) -> bool {
     let at = reading.observed_at.unix_micros();
-    let time_into_period = (at - period_offset(reading.observer)).rem_euclid(period);
+    let time_into_period = (at - period_offset(reading.reporter)).rem_euclid(period);
     reading
         .interval
         .is_some_and(|interval| time_into_period < interval)
@@ -255,7 +255,7 @@ mod tests {
         #[allow(clippy::cast_possible_truncation)] // test times are small
         let observed_at = UtcTime::from_unix_micros(period_offset("n") + (at * 1e6) as i64);
         AgentReading {
-            observer: "n",
+            reporter: "n",
             order,
             volume,
             observed_at,

@@ -239,7 +239,7 @@ impl Receptions {
 
     /// Records a reading that is being stored `now`.
     pub(crate) fn record(&mut self, path: &str, reading: &AgentReading<'_>, now: i64) {
-        let host = reading.observer;
+        let host = reading.reporter;
         let at = reading.received_at;
         let timeout = reading.timeout_micros;
         let Some(own_host) = &self.own_host else {

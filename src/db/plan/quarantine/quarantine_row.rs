@@ -29,17 +29,17 @@ pub(crate) fn quarantine_row(
     detail: &str,
 ) -> Vec<SqlColumn> {
     let message_json = message_to_json(received);
-    let observer = received
+    let reporter = received
         .identity
         .as_ref()
-        .map(|identity| identity.observer.as_str());
+        .map(|identity| identity.reporter.as_str());
     vec![
         ("digest", digest(received, &message_json).into()),
         ("reason", reason.as_str().into()),
         ("detail", truncate_chars(detail, DETAIL_CHARS_MAX).into()),
         (
             "observer",
-            observer.map(|text| truncate_chars(text, MAX_TEXT)).into(),
+            reporter.map(|text| truncate_chars(text, MAX_TEXT)).into(),
         ),
         (
             "meter",
@@ -57,19 +57,19 @@ pub(crate) fn quarantine_row(
     ]
 }
 
-/// Identifies a message as deduplication does: by observer, epoch and sequence number, else by message ID, else by its
+/// Identifies a message as deduplication does: by reporter, epoch and sequence number, else by message ID, else by its
 /// whole content.
 fn digest(received: &Received, message_json: &str) -> String {
     let mut hash = Md5::new();
     match &received.identity {
         Some(Identity {
-            observer,
+            reporter,
             epoch,
             seq,
         }) => {
             hash.update(epoch.to_be_bytes());
             hash.update(seq.to_be_bytes());
-            hash.update(observer);
+            hash.update(reporter);
         }
         None if received.message_id.is_empty() => hash.update(message_json),
         None => hash.update(&received.message_id),
@@ -113,12 +113,12 @@ fn message_to_json(received: &Received) -> String {
         ("ha_path", optional(path)),
     ];
     if let Some(Identity {
-        observer,
+        reporter,
         epoch,
         seq,
     }) = identity
     {
-        entries.push(("ha_observer", text(observer)));
+        entries.push(("ha_observer", text(reporter)));
         entries.push(("ha_epoch", Value::Int(i128::from(*epoch))));
         entries.push(("ha_seq", Value::Int(i128::from(*seq))));
     }
@@ -163,7 +163,7 @@ mod tests {
     fn message(volume: f64, metadata: Value) -> Received {
         Received {
             identity: Some(Identity {
-                observer: "n".into(),
+                reporter: "n".into(),
                 epoch: 7,
                 seq: 9,
             }),

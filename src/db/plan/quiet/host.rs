@@ -19,7 +19,7 @@ use crate::plan::history::downsampling::Downsampling;
 use crate::plan::rows::{AgentReading, ReadingOrder};
 use crate::plan::seq_set::{MAX_GAPS, SeqSet};
 
-/// The maximum number of series per host. An observer of 10,000 hosts sends 850 frames on each path. Further frames are
+/// The maximum number of series per host. A reporter of 10,000 hosts sends 850 frames on each path. Further frames are
 /// stored as usual.
 const SERIES_MAX: usize = 4096;
 
@@ -39,7 +39,7 @@ impl Arrival {
     /// The frame's newest reading, without its value.
     pub(crate) fn reading(&self) -> AgentReading<'_> {
         AgentReading {
-            observer: &self.frame.observer,
+            reporter: &self.frame.reporter,
             order: self.order,
             volume: 0.0,
             observed_at: UtcTime::from_unix_micros(self.observed_at),
@@ -132,7 +132,7 @@ impl Host {
         let Some(forwarded) = to_store.pop() else {
             return;
         };
-        if let Some(interruption) = series.new_run_as_interruption(&forwarded.observer) {
+        if let Some(interruption) = series.new_run_as_interruption(&forwarded.reporter) {
             self.interrupt(&interruption, to_store);
         }
         to_store.push(forwarded);

@@ -197,9 +197,9 @@ impl QuietFrames {
         }
         let pending_max = PENDING_PER_SERIES.max(PENDING_MAX / self.series_count.max(1));
         // Look the host up first, because `entry` needs a copy of its name.
-        let host = match self.hosts.get_mut(&frame.observer) {
+        let host = match self.hosts.get_mut(&frame.reporter) {
             Some(host) => host,
-            None => self.hosts.entry(frame.observer.clone()).or_default(),
+            None => self.hosts.entry(frame.reporter.clone()).or_default(),
         };
         let series_before = host.series_count();
         host.keep_or_forward(frame, downsampling, pending_max, &mut to_store);
@@ -216,7 +216,7 @@ impl QuietFrames {
             if queue.len() < HELD_MAX {
                 queue.push(Input::Interruption(by));
             }
-        } else if let Some(host) = self.hosts.get_mut(&by.observer) {
+        } else if let Some(host) = self.hosts.get_mut(&by.reporter) {
             host.interrupt(&by, &mut to_store);
         }
         to_store
@@ -362,7 +362,7 @@ impl QuietFrames {
 
     /// Ends a registration whose rows another transaction has closed or deleted.
     pub(crate) fn revoke(&mut self, key: &RowKey) {
-        if let Some(host) = self.hosts.get_mut(&key.observer) {
+        if let Some(host) = self.hosts.get_mut(&key.reporter) {
             host.revoke(key, &mut self.watermarks);
         }
     }
@@ -401,7 +401,7 @@ impl QuietFrames {
     ) -> Option<i64> {
         let since = self
             .hosts
-            .get(reading.observer)?
+            .get(reading.reporter)?
             .start_of_unchanged_run(message, reading.order)?;
         Some(clock.to_database_time(since))
     }
@@ -415,10 +415,10 @@ impl QuietFrames {
     ) -> Option<RangeInclusive<i64>> {
         let summary = self
             .hosts
-            .get(reading.observer)?
+            .get(reading.reporter)?
             .first_frame_of_period(message, reading.order)?;
         let is_earlier = self.downsampling?.differ_in_period(
-            reading.observer,
+            reading.reporter,
             summary.observed_at,
             reading.observed_at.unix_micros(),
         );
@@ -437,7 +437,7 @@ impl QuietFrames {
         clock: Clock,
     ) -> Option<Repeated> {
         self.hosts
-            .get(next.observer)?
+            .get(next.reporter)?
             .repeat_before(stored, next.order, clock)
     }
 
@@ -446,7 +446,7 @@ impl QuietFrames {
     /// It can if a watermark already records more frequent arrivals of the same host on that path. For example, a poll
     /// every 30 s adds nothing to a heartbeat every second. A shorter timeout means more frequent arrivals.
     pub(crate) fn is_path_already_recorded(&self, path: &str, reading: &AgentReading<'_>) -> bool {
-        let Some(host) = self.hosts.get(reading.observer) else {
+        let Some(host) = self.hosts.get(reading.reporter) else {
             return false;
         };
         host.followed_watermarks(reading.order.epoch)

@@ -174,7 +174,7 @@ impl FrameSummary {
             .map(|measurement| measurement.observed_at.unix_micros())
             .max()?;
         let period_number =
-            |period| downsampling::period_number(&frame.observer, observed_at, period);
+            |period| downsampling::period_number(&frame.reporter, observed_at, period);
         Some(FrameSummary {
             first_seq,
             last_seq,
@@ -435,7 +435,7 @@ impl Series {
         summary.index_in_run = previous.index_in_run + 1;
         let begins_period = summary.search_period != previous.search_period
             || downsampling.differ_in_period(
-                &frame.observer,
+                &frame.reporter,
                 previous.observed_at,
                 summary.observed_at,
             );
@@ -494,13 +494,13 @@ impl Series {
     }
 
     /// If the series' latest frame has begun a new run, describes that frame as an interruption of other series.
-    pub(super) fn new_run_as_interruption(&self, observer: &str) -> Option<Interruption> {
+    pub(super) fn new_run_as_interruption(&self, reporter: &str) -> Option<Interruption> {
         let summary = self.run.recent.back()?;
         if summary.index_in_run != 0 {
             return None;
         }
         Some(Interruption {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             path: self.path.clone(),
             order: self.order(summary.first_seq),
             states: self.states.clone(),

@@ -38,7 +38,7 @@ fn state_hash(reading: &Received) -> u64 {
 /// series of those frames must stop keeping them in memory.
 #[derive(Debug)]
 pub(crate) struct Interruption {
-    pub(super) observer: String,
+    pub(super) reporter: String,
     pub(super) path: String,
     pub(super) order: ReadingOrder,
     pub(super) states: StateSet,
@@ -51,7 +51,7 @@ impl Interruption {
         let first = readings.first()?;
         let identity = first.identity.as_ref()?;
         Some(Interruption {
-            observer: identity.observer.clone(),
+            reporter: identity.reporter.clone(),
             path: first.path.clone()?,
             order: ReadingOrder {
                 epoch: identity.epoch.try_into().ok()?,

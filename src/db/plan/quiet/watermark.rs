@@ -67,7 +67,7 @@ pub(crate) struct WatermarkState {
 /// Identifies the rows of one registration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct RowKey {
-    pub(crate) observer: String,
+    pub(crate) reporter: String,
     pub(crate) epoch: i64,
     /// The base's first sequence number, or [`WHOLE_PATH_SEQ`].
     pub(crate) first_seq: i64,
@@ -154,9 +154,9 @@ impl Registration {
         matches!(self.written, RowState::Following { .. })
     }
 
-    pub(super) fn key(&self, observer: &str) -> RowKey {
+    pub(super) fn key(&self, reporter: &str) -> RowKey {
         RowKey {
-            observer: observer.to_owned(),
+            reporter: reporter.to_owned(),
             epoch: self.epoch,
             first_seq: self.first_seq(),
             watermark: self.watermark,
@@ -225,14 +225,14 @@ impl Registration {
     }
 
     /// Adds the registration's rows to the publication, one per block.
-    fn write(&mut self, observer: &str, written: RowState, is_open: bool, out: &mut Publication) {
+    fn write(&mut self, reporter: &str, written: RowState, is_open: bool, out: &mut Publication) {
         self.written = written;
         let (received_at, polls) = match written {
             RowState::Following { poll_offset } => (None, poll_offset),
             RowState::OwnArrival(_) | RowState::Unwritten => (Some(self.received_at), self.polls),
         };
         out.rows.extend(self.blocks().map(|block| RegistrationRow {
-            key: self.key(observer),
+            key: self.key(reporter),
             block,
             last_seq: self.last_seq(),
             received_at,
@@ -326,14 +326,14 @@ impl Watermarks {
     /// Ends a registration. Its rows keep the exact time of its last arrival.
     pub(super) fn close(
         &mut self,
-        observer: &str,
+        reporter: &str,
         mut registration: Registration,
         out: &mut Publication,
     ) {
         self.subtract_open_rows(&registration);
         let is_open = false;
         registration.write(
-            observer,
+            reporter,
             RowState::OwnArrival(registration.received_at),
             is_open,
             out,
@@ -370,11 +370,11 @@ impl Watermark {
         let on_time_from = self.reference_time - late_after;
         let bounds = self.next_bounds(&registrations, on_time_from, now);
 
-        for (observer, registration) in &mut registrations {
+        for (reporter, registration) in &mut registrations {
             let next_state = registration.next_row_state(on_time_from, bounds.polls);
             if next_state != registration.written {
                 let is_open = true;
-                registration.write(observer, next_state, is_open, out);
+                registration.write(reporter, next_state, is_open, out);
             }
         }
         self.open_rows = registrations

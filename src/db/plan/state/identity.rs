@@ -21,16 +21,16 @@ pub(crate) const CONFLICT: &str = "identity conflict";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentityConflict {
     /// The shared host name.
-    pub observer: String,
+    pub reporter: String,
     /// The newest epoch.
     pub epoch: i64,
     /// The older epoch that is still reporting.
     pub rival_epoch: i64,
 }
 
-/// One epoch (agent run) of an observer. Times are Unix microseconds by the database's clock.
+/// One epoch (agent run) of a reporter. Times are Unix microseconds by the database's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ObserverEpoch {
+pub(crate) struct ReporterEpoch {
     /// The epoch number.
     pub(crate) epoch: i64,
     /// When the epoch's first reading arrived.
@@ -39,11 +39,11 @@ pub(crate) struct ObserverEpoch {
     pub(crate) last_seen_at: i64,
 }
 
-/// The effect of new readings on their observer's record.
+/// The effect of new readings on their reporter's record.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct ObserverChange<'a> {
-    /// The observer's newest epoch.
-    pub(crate) current_epoch: ObserverEpoch,
+pub(crate) struct ReporterChange<'a> {
+    /// The reporter's newest epoch.
+    pub(crate) current_epoch: ReporterEpoch,
     /// The newest reading in this batch. Another batch may already have stored a newer one.
     pub(crate) newest: AgentReading<'a>,
     /// The highest older epoch that is still reporting, which indicates a second agent.
@@ -57,28 +57,28 @@ pub(crate) struct Sighting {
     pub(crate) seen_at: i64,
 }
 
-/// Groups a batch's new readings by observer, omitting those that cannot update states.
-pub(crate) fn by_observer<'a>(
+/// Groups a batch's new readings by reporter, omitting those that cannot update states.
+pub(crate) fn by_reporter<'a>(
     deduplicated: &Deduplicated<'a>,
 ) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
     grouped(deduplicated.new.iter().filter_map(Row::live), |reading| {
-        reading.observer
+        reading.reporter
     })
 }
 
-/// Computes an observer's current epoch and any conflict from its stored epoch and new readings. None if there are no
+/// Computes a reporter's current epoch and any conflict from its stored epoch and new readings. None if there are no
 /// readings.
-pub(crate) fn observer_change<'a>(
-    stored: Option<ObserverEpoch>,
+pub(crate) fn reporter_change<'a>(
+    stored: Option<ReporterEpoch>,
     new: &[AgentReading<'a>],
-) -> Option<ObserverChange<'a>> {
+) -> Option<ReporterChange<'a>> {
     let newest = new.iter().max_by_key(|reading| reading.order).copied()?;
     let current_epoch = match stored {
         Some(stored) if stored.epoch >= newest.order.epoch => continue_epoch(stored, new),
-        // The observer is new, or its agent has restarted.
+        // The reporter is new, or its agent has restarted.
         _ => begin_epoch(&newest, new),
     };
-    Some(ObserverChange {
+    Some(ReporterChange {
         current_epoch,
         newest,
         rival: find_rival(current_epoch, stored, new),
@@ -86,7 +86,7 @@ pub(crate) fn observer_change<'a>(
 }
 
 /// The stored epoch, with the arrivals of its new readings added.
-fn continue_epoch(mut current: ObserverEpoch, new: &[AgentReading<'_>]) -> ObserverEpoch {
+fn continue_epoch(mut current: ReporterEpoch, new: &[AgentReading<'_>]) -> ReporterEpoch {
     for reading in new {
         if reading.order.epoch == current.epoch {
             current.last_seen_at = current.last_seen_at.max(reading.received_at);
@@ -96,8 +96,8 @@ fn continue_epoch(mut current: ObserverEpoch, new: &[AgentReading<'_>]) -> Obser
 }
 
 /// The epoch of the `newest` reading, from its earliest to its latest arrival in the batch.
-fn begin_epoch(newest: &AgentReading<'_>, new: &[AgentReading<'_>]) -> ObserverEpoch {
-    let mut current = ObserverEpoch {
+fn begin_epoch(newest: &AgentReading<'_>, new: &[AgentReading<'_>]) -> ReporterEpoch {
+    let mut current = ReporterEpoch {
         epoch: newest.order.epoch,
         began_at: newest.received_at,
         last_seen_at: newest.received_at,
@@ -113,8 +113,8 @@ fn begin_epoch(newest: &AgentReading<'_>, new: &[AgentReading<'_>]) -> ObserverE
 
 /// The latest sighting of the highest older epoch that has kept reporting since the current one began.
 fn find_rival(
-    current: ObserverEpoch,
-    stored: Option<ObserverEpoch>,
+    current: ReporterEpoch,
+    stored: Option<ReporterEpoch>,
     new: &[AgentReading<'_>],
 ) -> Option<Sighting> {
     let in_batch = new.iter().map(|reading| Sighting {
@@ -146,7 +146,7 @@ mod tests {
     /// A reading that arrived at `seconds`; its own timestamp is irrelevant.
     fn seen(epoch: i64, seq: i64, seconds: i64) -> AgentReading<'static> {
         AgentReading {
-            observer: "n",
+            reporter: "n",
             order: ReadingOrder { epoch, seq },
             volume: 1.0,
             observed_at: UtcTime::from_unix_micros(0),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     /// Epoch 7 began at 1,000 s and was last seen at 1,040 s.
-    const STORED: ObserverEpoch = ObserverEpoch {
+    const STORED: ReporterEpoch = ReporterEpoch {
         epoch: 7,
         began_at: 1000 * SECOND,
         last_seen_at: 1040 * SECOND,
@@ -202,7 +202,7 @@ mod tests {
                 Some(7),
             ),
         ] {
-            let change = observer_change(Some(STORED), &new).unwrap();
+            let change = reporter_change(Some(STORED), &new).unwrap();
             assert_eq!(change.rival.map(|rival| rival.epoch), rival, "{case}");
         }
     }
@@ -210,9 +210,9 @@ mod tests {
     #[test]
     fn epoch_start_time_is_the_arrival_of_its_first_reading() {
         let current_epoch =
-            |stored, new: &[AgentReading<'_>]| observer_change(stored, new).unwrap().current_epoch;
+            |stored, new: &[AgentReading<'_>]| reporter_change(stored, new).unwrap().current_epoch;
         let new = [seen(8, 3, 1053), seen(8, 2, 1051), seen(7, 99, 1049)];
-        let expected = ObserverEpoch {
+        let expected = ReporterEpoch {
             epoch: 8,
             began_at: 1051 * SECOND,
             last_seen_at: 1053 * SECOND,
@@ -221,17 +221,17 @@ mod tests {
         assert_eq!(current_epoch(Some(STORED), &new), expected);
         assert_eq!(current_epoch(Some(STORED), &[seen(7, 1, 990)]), STORED);
         assert_eq!(current_epoch(Some(STORED), &[seen(6, 1, 1090)]), STORED);
-        assert_eq!(observer_change(Some(STORED), &[]), None);
+        assert_eq!(reporter_change(Some(STORED), &[]), None);
     }
 
     #[test]
     fn extreme_times_do_not_overflow() {
-        let current_epoch = ObserverEpoch {
+        let current_epoch = ReporterEpoch {
             began_at: i64::MAX,
             last_seen_at: i64::MAX,
             ..STORED
         };
-        let change = observer_change(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
+        let change = reporter_change(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
         assert_eq!(change.rival, None);
     }
 }

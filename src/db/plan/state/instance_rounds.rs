@@ -16,11 +16,11 @@ use crate::plan::batch::{Deduplicated, Windows};
 use crate::plan::rows::{ReadingOrder, Row};
 use crate::plan::seq_set::SeqSet;
 
-/// The maximum number of incomplete rounds kept per observer. A reading that is still missing four rounds later was
+/// The maximum number of incomplete rounds kept per reporter. A reading that is still missing four rounds later was
 /// lost on all paths. Once a round is dropped, it can no longer confirm when a deleted instance was last seen.
 const INCOMPLETE_ROUNDS_MAX: usize = 4;
 
-/// One instance polling round of an observer.
+/// One instance polling round of a reporter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InstanceRound {
     /// The epoch and sequence number of the round's `instance.round` reading.
@@ -33,7 +33,7 @@ pub(crate) struct InstanceRound {
     pub(crate) received_at: i64,
 }
 
-/// An observer's rounds after a batch.
+/// A reporter's rounds after a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UpdatedRounds {
     /// The rounds that replace the stored ones: the newest complete round and the newest incomplete ones.
@@ -42,23 +42,23 @@ pub(crate) struct UpdatedRounds {
     pub(crate) completed: Vec<InstanceRound>,
 }
 
-/// The observers that have instance readings in the batch, each with its new rounds. An observer without new rounds is
+/// The reporters that have instance readings in the batch, each with its new rounds. A reporter without new rounds is
 /// listed too, because its readings may complete a stored round.
-pub(crate) fn by_observer<'a>(
+pub(crate) fn by_reporter<'a>(
     deduplicated: &Deduplicated<'a>,
 ) -> BTreeMap<&'a str, Vec<InstanceRound>> {
-    let mut by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+    let mut by_reporter: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
     for row in &deduplicated.new {
         let meter = row.received.meter.name.as_str();
         if meter == meters::INSTANCE_STATE.name
             && let Some(reading) = row.reading
         {
-            by_observer.entry(reading.observer).or_default();
+            by_reporter.entry(reading.reporter).or_default();
         }
         if meter == meters::INSTANCE_ROUND.name
-            && let Some((observer, round)) = parse_round(row)
+            && let Some((reporter, round)) = parse_round(row)
         {
-            let new_rounds = by_observer.entry(observer).or_default();
+            let new_rounds = by_reporter.entry(reporter).or_default();
             // A reading that is stored only as history, such as a delayed one, must not add a round.
             let updates_current_state = row.live().is_some();
             if updates_current_state {
@@ -66,13 +66,13 @@ pub(crate) fn by_observer<'a>(
             }
         }
     }
-    by_observer
+    by_reporter
 }
 
-/// Merges an observer's stored and new rounds, and determines which are complete and which to store. `windows` has
+/// Merges a reporter's stored and new rounds, and determines which are complete and which to store. `windows` has
 /// the sequence numbers that have been received in each epoch.
 pub(crate) fn update_rounds(
-    observer: &str,
+    reporter: &str,
     stored: &[InstanceRound],
     new: &[InstanceRound],
     windows: &Windows<'_>,
@@ -88,7 +88,7 @@ pub(crate) fn update_rounds(
     let mut incomplete = Vec::new();
     for mut round in oldest_first.into_values() {
         if !round.is_complete()
-            && let Some(seen) = received_seqs(windows, observer, round.order.epoch)
+            && let Some(seen) = received_seqs(windows, reporter, round.order.epoch)
         {
             // Never raise the count: an earlier transaction may have counted readings that `seen` still lacks.
             round.missing = count_missing(seen, &round).min(round.missing);
@@ -127,10 +127,10 @@ impl InstanceRound {
 /// The sequence numbers received in an epoch. None if its record is not loaded, or was deleted because of its age.
 fn received_seqs<'w>(
     windows: &'w Windows<'w>,
-    observer: &'w str,
+    reporter: &'w str,
     epoch: i64,
 ) -> Option<&'w SeqSet> {
-    let window = windows.get(&(observer, epoch))?.as_ref()?;
+    let window = windows.get(&(reporter, epoch))?.as_ref()?;
     Some(&window.seen)
 }
 
@@ -149,10 +149,10 @@ fn count_missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
 fn parse_round<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let reading = row.reading?;
     let instances = i64::from(as_count(reading.volume)?);
-    let is_about_observer = row.received.resource_id == reading.observer;
+    let is_about_reporter = row.received.resource_id == reading.reporter;
     // The instances' readings precede this one, so there cannot be more of them than its sequence number.
     let is_count_possible = instances <= reading.order.seq;
-    if !is_about_observer || !is_count_possible {
+    if !is_about_reporter || !is_count_possible {
         return None;
     }
     let round = InstanceRound {
@@ -161,7 +161,7 @@ fn parse_round<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
         missing: instances,
         received_at: reading.received_at,
     };
-    Some((reading.observer, round))
+    Some((reading.reporter, round))
 }
 
 #[cfg(test)]

@@ -23,12 +23,12 @@ pub(crate) fn meter_condition() -> String {
 /// - `HOST` for a probe of the whole host;
 /// - `HOST/NETWORK` for a probe of one of its networks;
 /// - `OBSERVER/host_network/HOST/NETWORK` if the observer failed to run such a network probe.
-pub(crate) fn host_of<'r>(observer: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
+pub(crate) fn host_of<'r>(reporter: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
     match meters::built_in(meter)?.resource {
         Resource::ProbedHost => Some(resource_id),
         Resource::ProbedNetwork => host_of_network(resource_id),
         _ if meter == meters::POLLSTER_FAILED.name => {
-            let pollster = resource_id.strip_prefix(observer)?;
+            let pollster = resource_id.strip_prefix(reporter)?;
             let host_and_network = pollster.strip_prefix("/host_network/")?;
             host_of_network(host_and_network)
         }

@@ -86,9 +86,9 @@ impl Transaction {
         }
         let mut earliest: BTreeMap<&'a str, UtcTime> = BTreeMap::new();
         for reading in deduplicated.new.iter().filter_map(Row::live) {
-            if hosts.contains(reading.observer) {
+            if hosts.contains(reading.reporter) {
                 let at = reading.observed_at;
-                let earliest_at = earliest.entry(reading.observer).or_insert(at);
+                let earliest_at = earliest.entry(reading.reporter).or_insert(at);
                 *earliest_at = at.min(*earliest_at);
             }
         }
@@ -126,7 +126,7 @@ impl Transaction {
         let own_samples: HashSet<_> = deduplicated
             .new
             .iter()
-            .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))))
+            .filter_map(|row| Some((row.reading?.reporter, engine.text(&row.received.message_id))))
             .collect();
         let mut plain: BTreeMap<String, Vec<StoredSample>> = BTreeMap::new();
         for (host, id, message_id, timestamp) in samples {

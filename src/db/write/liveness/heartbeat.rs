@@ -543,7 +543,7 @@ impl Transaction {
                  AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";
             let epoch = i64::try_from(skew.epoch).unwrap_or(i64::MAX);
             let recently = seen_at - HEARTBEAT_GAP_MICROS;
-            let values = values![seen_at, &skew.observer, epoch, epoch, recently];
+            let values = values![seen_at, &skew.reporter, epoch, epoch, recently];
             self.session
                 .run("failed to record host clock skew", text, values)
                 .await?;

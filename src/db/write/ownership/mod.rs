@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use foldhash::{HashMap, HashSet};
 use ha_model::meters;
 
-use super::state::OBSERVERS;
+use super::state::REPORTERS;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::distinct;
@@ -34,18 +34,18 @@ impl Transaction {
         if self.other_collector_has_written && shows_backlog(rows, self.now) {
             self.has_backlog = true;
         }
-        let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
+        let hosts = rows.iter().filter_map(|row| Some(row.reading?.reporter));
         let mut foreign = self.find_foreign_hosts(hosts).await?;
 
         // A single row that the owner lacks makes this collector store all rows of its host.
         let hosts_to_store: HashSet<&str> = rows
             .iter()
             .filter(|row| !can_leave_to_owner(row, &foreign, self.is_overloaded))
-            .filter_map(|row| Some(row.reading?.observer))
+            .filter_map(|row| Some(row.reading?.reporter))
             .collect();
         let is_copy = |row: &mut Row<'_>| {
             row.reading
-                .is_some_and(|reading| !hosts_to_store.contains(reading.observer))
+                .is_some_and(|reading| !hosts_to_store.contains(reading.reporter))
         };
         let copies: Vec<Row<'_>> = rows.extract_if(.., is_copy).collect();
         // The arrival of a discarded copy still shows that its host is not silent.
@@ -73,7 +73,7 @@ impl Transaction {
             set: "collector = wanted.owner",
             on: "ha_observer_stored.observer = wanted.key_observer",
         };
-        self.session.change(&OBSERVERS, clauses, claims).await?;
+        self.session.change(&REPORTERS, clauses, claims).await?;
         for host in hosts {
             self.cache.confirm_ownership(host);
         }
@@ -89,7 +89,7 @@ impl Transaction {
         for (path, reading) in arrivals {
             self.receptions.lock().record(path, &reading, self.now);
             let newest = newest_by_path
-                .entry((reading.observer, path))
+                .entry((reading.reporter, path))
                 .or_insert(reading);
             if reading.order > newest.order {
                 *newest = reading;
@@ -137,7 +137,7 @@ impl Transaction {
             .collect();
         for host in hosts {
             if foreign.contains_key(host) {
-                self.cache.forget_observer(host);
+                self.cache.forget_reporter(host);
             } else {
                 self.cache.confirm_ownership(host);
             }
@@ -165,7 +165,7 @@ fn can_leave_to_owner(
     let Some(reading) = row.live() else {
         return false;
     };
-    let Some(host) = foreign.get(reading.observer) else {
+    let Some(host) = foreign.get(reading.reporter) else {
         return false;
     };
     // This collector must process a shutdown itself, so that it stops expecting readings from the host.

@@ -305,7 +305,7 @@ impl Transaction {
         let Some(reading) = &row.reading else {
             return false;
         };
-        let Some(Some(window)) = windows.get(&(reading.observer, reading.order.epoch)) else {
+        let Some(Some(window)) = windows.get(&(reading.reporter, reading.order.epoch)) else {
             return false;
         };
         let key = StateKey::of(row, reading);
@@ -357,7 +357,7 @@ fn new_watermark_id() -> i64 {
 fn key_uses<'d>(due: &'d [(&str, DueSamples)]) -> Vec<(&'d str, u32)> {
     due.iter()
         .flat_map(|(_, samples)| &samples.frames)
-        .map(|frame| (frame.observer.as_str(), key_number(frame.proof)))
+        .map(|frame| (frame.reporter.as_str(), key_number(frame.proof)))
         .collect()
 }
 

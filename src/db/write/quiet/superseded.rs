@@ -29,7 +29,7 @@ impl Transaction {
     ) -> Result<RegisteredHosts, StoreError> {
         let hosts = distinct(
             rows.iter()
-                .filter_map(|row| Some(registrable_reading(row)?.observer)),
+                .filter_map(|row| Some(registrable_reading(row)?.reporter)),
         );
         let mut registered = self.read_stored_hosts(&hosts).await?;
         registered.retain(|_, host| !host.rows.is_empty());
@@ -47,7 +47,7 @@ impl Transaction {
                 self.clock(),
             );
             // A replay keeps the arrival time of the original, or it would make a dead host look alive.
-            if let Some(host) = registered.get(reading.observer)
+            if let Some(host) = registered.get(reading.reporter)
                 && let Some(at) = host.original_arrival_of_replay(reading)
             {
                 reading.received_at = reading.received_at.min(at);
@@ -64,7 +64,7 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.load_states(observers_of(&new)).await?;
+        self.load_states(reporters_of(&new)).await?;
         let mut copy_indexes = HashSet::default();
         let mut updated_states = HashSet::default();
         for RegisteredRow { row, reading, host } in new {
@@ -100,7 +100,7 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<HashSet<StateKey<'a>>, StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.load_states(observers_of(&new)).await?;
+        self.load_states(reporters_of(&new)).await?;
 
         let mut to_close: Vec<&StoredRegistration> = Vec::new();
         let mut visited = HashSet::default();
@@ -124,7 +124,7 @@ impl Transaction {
         }
 
         // A reading from a new epoch, that is, from a restarted agent, also ends the registrations of earlier epochs.
-        for of_host in new.chunk_by(|a, b| a.reading.observer == b.reading.observer) {
+        for of_host in new.chunk_by(|a, b| a.reading.reporter == b.reading.reporter) {
             let Some(newest) = of_host.last() else {
                 continue;
             };
@@ -143,7 +143,7 @@ impl Transaction {
         // A registration covers several states, and is closed only once.
         to_close.sort_by_key(|row| {
             let key = &row.key;
-            (&key.observer, key.epoch, key.first_seq, key.watermark)
+            (&key.reporter, key.epoch, key.first_seq, key.watermark)
         });
         to_close.dedup_by_key(|row| &row.key);
         self.close_registrations(&to_close).await?;
@@ -215,14 +215,14 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Option<(EpochKey<'a>, RangeInclusive<i64>)> {
         let reading = registrable_reading(row)?;
-        if !registered.contains_key(reading.observer) {
+        if !registered.contains_key(reading.reporter) {
             return None;
         }
         let seqs = self
             .quiet_frames
             .lock()
             .first_frame_of_period(row.received, &reading)?;
-        Some(((reading.observer, reading.order.epoch), seqs))
+        Some(((reading.reporter, reading.order.epoch), seqs))
     }
 
     /// Records when the last epoch before the reading's was last seen, according to its registrations. That time
@@ -243,7 +243,7 @@ impl Transaction {
         };
         let text =
             "UPDATE ha_seen SET seen_at = ? WHERE observer = ? AND epoch = ? AND seen_at < ?";
-        let values = values![last_seen_at, reading.observer, epoch, last_seen_at];
+        let values = values![last_seen_at, reading.reporter, epoch, last_seen_at];
         self.session
             .run("failed to record the end of an agent's run", text, values)
             .await?;
@@ -285,15 +285,15 @@ fn registered_rows<'r, 'a, 'h>(
     let mut selected = Vec::new();
     for row in rows {
         if let Some(reading) = registrable_reading(row)
-            && let Some(host) = registered.get(reading.observer)
+            && let Some(host) = registered.get(reading.reporter)
         {
             selected.push(RegisteredRow { row, reading, host });
         }
     }
-    selected.sort_by_key(|row| (row.reading.observer, row.reading.order));
+    selected.sort_by_key(|row| (row.reading.reporter, row.reading.order));
     selected
 }
 
-fn observers_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<&'a str> {
-    distinct(rows.iter().map(|row| row.reading.observer))
+fn reporters_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<&'a str> {
+    distinct(rows.iter().map(|row| row.reading.reporter))
 }

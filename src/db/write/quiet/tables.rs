@@ -78,7 +78,7 @@ impl Transaction {
             .fetch_for(READ_OPERATION, &text, vec![], hosts)
             .await?;
         for row in rows {
-            let host = by_host.entry(row.key.observer.clone()).or_default();
+            let host = by_host.entry(row.key.reporter.clone()).or_default();
             host.rows.push(row);
         }
         Ok(by_host)
@@ -209,7 +209,7 @@ impl Transaction {
 
     /// Deletes all rows of these registrations. Adjacent keys of the same host and epoch share a statement.
     pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
-        let is_same_epoch = |a: &RowKey, b: &RowKey| a.observer == b.observer && a.epoch == b.epoch;
+        let is_same_epoch = |a: &RowKey, b: &RowKey| a.reporter == b.reporter && a.epoch == b.epoch;
         for of_epoch in keys.chunk_by(is_same_epoch) {
             for chunk in of_epoch.chunks(DELETE_CHUNK_SIZE) {
                 self.delete_registrations_of_epoch(chunk).await?;
@@ -227,7 +227,7 @@ impl Transaction {
         let text = AssertSqlSafe(format!(
             "DELETE FROM ha_steady WHERE observer = ? AND epoch = ? AND ({any_key})"
         ));
-        let mut values = values![&first.observer, first.epoch];
+        let mut values = values![&first.reporter, first.epoch];
         for key in keys {
             values.extend(values![key.first_seq, key.watermark]);
         }
@@ -284,7 +284,7 @@ impl Transaction {
 
 fn registration_row(row: &RegistrationRow) -> Vec<SqlColumn> {
     vec![
-        ("observer", (&row.key.observer).into()),
+        ("observer", (&row.key.reporter).into()),
         ("epoch", row.key.epoch.into()),
         ("block", row.block.into()),
         ("first_seq", row.key.first_seq.into()),
@@ -316,7 +316,7 @@ impl FromRow for AgentRow {
 impl FromRow for RowKey {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         Ok(RowKey {
-            observer: row.read()?,
+            reporter: row.read()?,
             epoch: row.read()?,
             first_seq: row.read()?,
             watermark: row.read()?,

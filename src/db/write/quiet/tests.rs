@@ -688,7 +688,7 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
     let frames = heartbeats(100);
     for host in 0..10_000 {
         quiet_frames.keep_or_forward(RepeatedFrame {
-            observer: host.to_string(),
+            reporter: host.to_string(),
             ..frames[0].clone()
         });
     }

@@ -5,7 +5,7 @@
 
 use foldhash::HashMap;
 
-use super::state_rows::observer_key;
+use super::state_rows::reporter_key;
 use super::{SHARED_ROUNDS, STATES};
 use crate::error::StoreError;
 use crate::json;
@@ -28,7 +28,7 @@ impl Transaction {
         keys.retain(|key| !rounds::may_share(key.meter));
         let key = |key: &StateKey<'_>| {
             vec![
-                ("observer", key.observer.into()),
+                ("observer", key.reporter.into()),
                 ("meter", key.meter.into()),
                 ("resource_id", key.resource_id.into()),
             ]
@@ -51,7 +51,7 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         hosts.retain(|host| {
             self.cache
-                .observer(host)
+                .reporter(host)
                 .is_none_or(|known| known.instances.is_none())
         });
         let columns =
@@ -59,70 +59,70 @@ impl Transaction {
         let condition = "meter IN ('instance.state', 'instance.round', 'pollster.failed')";
         let state_rows: Vec<(&&str, ListedState)> = self
             .session
-            .find_where(&STATES, &columns, condition, &hosts, observer_key)
+            .find_where(&STATES, &columns, condition, &hosts, reporter_key)
             .await?;
         let listed = state_rows
             .into_iter()
             .filter(|(_, row)| concerns_list(&row.meter, &row.resource_id));
         for (host, rows) in grouped(listed, |(host, _)| **host) {
             let rows = rows.into_iter().map(|(_, row)| row).collect();
-            self.cache.observer_mut(host).instances = InstanceList::from_rows(rows);
+            self.cache.reporter_mut(host).instances = InstanceList::from_rows(rows);
         }
         Ok(())
     }
 
-    /// Loads these observers' shared rounds into the cache, along with the states that may share a round. Observers
+    /// Loads these reporters' shared rounds into the cache, along with the states that may share a round. Reporters
     /// that are already cached are skipped.
-    pub(crate) async fn load_states(&mut self, mut observers: Vec<&str>) -> Result<(), StoreError> {
-        observers.retain(|observer| {
-            let cached = self.cache.observer(observer);
+    pub(crate) async fn load_states(&mut self, mut reporters: Vec<&str>) -> Result<(), StoreError> {
+        reporters.retain(|reporter| {
+            let cached = self.cache.reporter(reporter);
             cached.is_none_or(|cached| !cached.are_states_loaded)
         });
         // The rounds come first, because they are applied to the states.
-        self.load_shared_rounds(&observers).await?;
-        self.load_shareable_states(&observers).await?;
-        for observer in observers {
-            self.cache.observer_mut(observer).are_states_loaded = true;
+        self.load_shared_rounds(&reporters).await?;
+        self.load_shareable_states(&reporters).await?;
+        for reporter in reporters {
+            self.cache.reporter_mut(reporter).are_states_loaded = true;
         }
         Ok(())
     }
 
-    async fn load_shared_rounds(&mut self, observers: &[&str]) -> Result<(), StoreError> {
+    async fn load_shared_rounds(&mut self, reporters: &[&str]) -> Result<(), StoreError> {
         let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
         let shared_rounds: Vec<(&&str, NumberedRound)> = self
             .session
-            .find(&SHARED_ROUNDS, columns, observers, observer_key)
+            .find(&SHARED_ROUNDS, columns, reporters, reporter_key)
             .await?;
-        for (observer, NumberedRound(number, round)) in shared_rounds {
-            let cached = self.cache.observer_mut(observer);
+        for (reporter, NumberedRound(number, round)) in shared_rounds {
+            let cached = self.cache.reporter_mut(reporter);
             cached.rounds.insert(number, round);
         }
         Ok(())
     }
 
-    async fn load_shareable_states(&mut self, observers: &[&str]) -> Result<(), StoreError> {
+    async fn load_shareable_states(&mut self, reporters: &[&str]) -> Result<(), StoreError> {
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
         let may_share = rounds::may_share_condition();
         let rows: Vec<(&&str, StateRow)> = self
             .session
-            .find_where(&STATES, &columns, &may_share, observers, observer_key)
+            .find_where(&STATES, &columns, &may_share, reporters, reporter_key)
             .await?;
-        for (observer, row) in rows {
+        for (reporter, row) in rows {
             let key = StateKey {
-                observer,
+                reporter,
                 meter: &row.meter,
                 resource_id: &row.resource_id,
             };
-            let state = self.with_round_applied(observer, row.state);
+            let state = self.with_round_applied(reporter, row.state);
             self.cache.set_state(key, state);
         }
         Ok(())
     }
 
     /// Brings a state from its own row up to date with its cached round, which may have recorded newer polls.
-    fn with_round_applied(&self, observer: &str, state: KnownState) -> KnownState {
+    fn with_round_applied(&self, reporter: &str, state: KnownState) -> KnownState {
         if let Some(position) = state.round_position
-            && let Some(cached) = self.cache.observer(observer)
+            && let Some(cached) = self.cache.reporter(reporter)
             && let Some(round) = cached.rounds.get(&position.round)
             && let Some(newer) = round.apply_to(&state)
         {

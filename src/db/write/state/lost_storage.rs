@@ -23,7 +23,7 @@ pub(crate) fn rows(
     let Some((row, reading)) = change.shown else {
         return Vec::new();
     };
-    let is_about_host = key.resource_id == key.observer;
+    let is_about_host = key.resource_id == key.reporter;
     let reports_loss = change.has_advanced && is_about_host && reading.volume == 0.0;
     let is_new =
         !change.changes.is_empty() || before.is_none_or(|before| before.tags != change.state.tags);
@@ -42,7 +42,7 @@ pub(crate) fn rows(
     let row = |entry: &str| {
         vec![
             ("since", reading.received_at.into()),
-            ("observer", key.observer.into()),
+            ("observer", key.reporter.into()),
             ("meter", LOST_STORAGE.into()),
             ("resource_id", entry.into()),
             ("epoch", reading.order.epoch.into()),

@@ -16,8 +16,8 @@ use foldhash::HashSet;
 use ha_model::{UtcTime, meters};
 
 use self::state_rows::{
-    change_row, confirmation_row, instance_round_row, key_number, key_use_row, observer_key,
-    observer_row, path_row, sample_row, shared_round_row, state_row,
+    change_row, confirmation_row, instance_round_row, key_number, key_use_row, path_row,
+    reporter_key, reporter_row, sample_row, shared_round_row, state_row,
 };
 use super::report::StoreReport;
 use super::transaction::Transaction;
@@ -31,13 +31,13 @@ use crate::plan::instance_lists::{self, RepeatDetection};
 use crate::plan::rounds::{self, SharedRound, StoredIn, UpdatedState};
 use crate::plan::rows::AgentReading;
 use crate::plan::state::identity::{
-    self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch, Sighting,
+    self, CONFLICT, IdentityConflict, ReporterChange, ReporterEpoch, Sighting,
 };
 use crate::plan::state::instance_rounds::{self, InstanceRound};
 use crate::plan::state::probed_host;
 use crate::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table, values};
 
-/// The newest reading of each observer, meter and resource, with the paths over which it was received. `>=` lets the
+/// The newest reading of each reporter, meter and resource, with the paths over which it was received. `>=` lets the
 /// same reading rewrite its row, which is how a copy from a second path adds that path.
 pub(super) const STATES: SqlTable = table(
     "ha_state_stored",
@@ -89,8 +89,8 @@ const CHANGES: SqlTable = table(
     OnConflict::Fail,
 );
 
-/// Each observer's newest epoch and reading, and any older epoch that is still reporting.
-pub(super) const OBSERVERS: SqlTable = table(
+/// Each reporter's newest epoch and reading, and any older epoch that is still reporting.
+pub(super) const REPORTERS: SqlTable = table(
     "ha_observer_stored",
     "failed to update agent records",
     OnConflict::UpdateIf(">", &["observer"]),
@@ -148,7 +148,7 @@ pub(crate) struct StateChanges<'r, 'a> {
 }
 
 impl Transaction {
-    /// Updates states and observers, records paths and key uses, and completes instance rounds.
+    /// Updates states and reporters, records paths and key uses, and completes instance rounds.
     pub(crate) async fn put_current_state(
         &mut self,
         deduplicated: &Deduplicated<'_>,
@@ -159,8 +159,8 @@ impl Transaction {
         self.record_receptions(deduplicated);
         let repeating_hosts = std::mem::take(&mut changes.repeating_hosts);
         self.put_states(changes).await?;
-        // Observers come before paths, which are recorded only for known observers.
-        self.put_observers(deduplicated, report).await?;
+        // Reporters come before paths, which are recorded only for known reporters.
+        self.put_reporters(deduplicated, report).await?;
         self.put_paths(deduplicated).await?;
         self.put_key_uses(key_uses(deduplicated)).await?;
         // Instance rounds come after the states that they confirm.
@@ -182,7 +182,7 @@ impl Transaction {
                 let arrival = (
                     reading.received_at,
                     reading.timeout_micros,
-                    reading.observer,
+                    reading.reporter,
                     path,
                 );
                 if previous != Some(arrival) {
@@ -190,7 +190,7 @@ impl Transaction {
                     previous = Some(arrival);
                 }
                 if row.received.meter.name == *meters::SHUTDOWN.name {
-                    stopped.push(reading.observer);
+                    stopped.push(reading.reporter);
                 }
             }
         }
@@ -213,7 +213,7 @@ impl Transaction {
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
         let all = deduplicated.new.iter().chain(&deduplicated.duplicates);
-        let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
+        let hosts = distinct(all.filter_map(|row| Some(row.reading?.reporter)));
         self.load_states(hosts).await?;
         let mut history = self.history_budget(deduplicated);
 
@@ -341,14 +341,14 @@ impl Transaction {
     ) -> Result<Vec<Option<StoredIn>>, StoreError> {
         let mut placements = Vec::with_capacity(changes.len());
         let mut round_rows = Vec::new();
-        for of_observer in changes.chunk_by(|(a, _), (b, _)| a.observer == b.observer) {
-            self.assign_rounds(of_observer, &mut placements, &mut round_rows);
+        for of_reporter in changes.chunk_by(|(a, _), (b, _)| a.reporter == b.reporter) {
+            self.assign_rounds(of_reporter, &mut placements, &mut round_rows);
         }
         self.session.put(&SHARED_ROUNDS, round_rows).await?;
         Ok(placements)
     }
 
-    /// Assigns one observer's states to shared rounds, one round per poll, and caches the rounds. Appends one entry for
+    /// Assigns one reporter's states to shared rounds, one round per poll, and caches the rounds. Appends one entry for
     /// each change to `placements`, and the rounds that must be written to `round_rows`.
     fn assign_rounds(
         &mut self,
@@ -359,11 +359,11 @@ impl Transaction {
         let Some((first_key, _)) = changes.first() else {
             return;
         };
-        let observer = first_key.observer;
+        let reporter = first_key.reporter;
         let first_placement = placements.len();
         placements.resize_with(first_placement + changes.len(), || None);
 
-        let cached = self.cache.observer_mut(observer);
+        let cached = self.cache.reporter_mut(reporter);
         let states_per_round = cached.states_per_round();
         let mut free_rounds = cached.free_rounds(&states_per_round);
         for (poll, indexes) in group_by_poll(changes) {
@@ -392,7 +392,7 @@ impl Transaction {
                 continue;
             };
             if let Some(row) = write.row {
-                round_rows.push(shared_round_row(observer, write.round, &row));
+                round_rows.push(shared_round_row(reporter, write.round, &row));
                 cached.rounds.insert(write.round, row);
             }
             for (index, stored_in) in indexes.into_iter().zip(write.states) {
@@ -404,9 +404,9 @@ impl Transaction {
     }
 
     /// The shared round that holds a state's latest reading. None if the state is in no round, or its own row is newer.
-    fn current_round(&self, observer: &str, state: &KnownState) -> Option<&SharedRound> {
+    fn current_round(&self, reporter: &str, state: &KnownState) -> Option<&SharedRound> {
         let position = state.round_position?;
-        let round = self.cache.observer(observer)?.rounds.get(&position.round)?;
+        let round = self.cache.reporter(reporter)?.rounds.get(&position.round)?;
         let has_same_reading = round.order_at(position.offset) == state.run.order;
         has_same_reading.then_some(round)
     }
@@ -418,7 +418,7 @@ impl Transaction {
         state: &KnownState,
     ) -> Result<(), StoreError> {
         let StateKey {
-            observer,
+            reporter,
             meter,
             resource_id,
         } = key;
@@ -429,7 +429,7 @@ impl Transaction {
             round_position: _,
             tags: _,
         } = state;
-        let round = self.current_round(observer, state);
+        let round = self.current_round(reporter, state);
         let text = "UPDATE ha_state_stored SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, \
              since_seq = ?, rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
              observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
@@ -448,7 +448,7 @@ impl Transaction {
             in_history.map(|sample| sample.volume),
             round.map(|round| round.observed_at),
             round.map(|round| round.timeout_micros),
-            observer,
+            reporter,
             meter,
             resource_id
         ];
@@ -457,22 +457,22 @@ impl Transaction {
         Ok(())
     }
 
-    /// Loads the current epochs of the batch's observers into the cache.
+    /// Loads the current epochs of the batch's reporters into the cache.
     async fn load_current_epochs(
         &mut self,
         deduplicated: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {
         let rows = deduplicated.new.iter().chain(&deduplicated.duplicates);
-        let observers = rows.filter_map(|row| Some(row.live()?.observer));
+        let reporters = rows.filter_map(|row| Some(row.live()?.reporter));
         let uncached =
-            distinct(observers.filter(|observer| self.current_epoch(observer).is_none()));
+            distinct(reporters.filter(|reporter| self.current_epoch(reporter).is_none()));
         let columns = "epoch, began_at, received_at";
         let epochs: Vec<(&&str, (i64, i64, i64))> = self
             .session
-            .find(&OBSERVERS, columns, &uncached, observer_key)
+            .find(&REPORTERS, columns, &uncached, reporter_key)
             .await?;
-        for (observer, (epoch, began_at, last_seen_at)) in epochs {
-            self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
+        for (reporter, (epoch, began_at, last_seen_at)) in epochs {
+            self.cache.reporter_mut(reporter).current_epoch = Some(ReporterEpoch {
                 epoch,
                 began_at,
                 last_seen_at,
@@ -481,8 +481,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Updates each observer's newest reading, and records identity conflicts.
-    async fn put_observers(
+    /// Updates each reporter's newest reading, and records identity conflicts.
+    async fn put_reporters(
         &mut self,
         deduplicated: &Deduplicated<'_>,
         report: &mut StoreReport,
@@ -492,28 +492,28 @@ impl Transaction {
         // A rival is an older epoch that still reports although a newer one has begun. It indicates that two agents use
         // the same host name.
         let mut rivals = Vec::new();
-        for (observer, new) in identity::by_observer(deduplicated) {
-            let Some(change) = identity::observer_change(self.current_epoch(observer), &new) else {
+        for (reporter, new) in identity::by_reporter(deduplicated) {
+            let Some(change) = identity::reporter_change(self.current_epoch(reporter), &new) else {
                 continue;
             };
-            rows.push(observer_row(&change, &self.collector));
-            let ObserverChange {
+            rows.push(reporter_row(&change, &self.collector));
+            let ReporterChange {
                 current_epoch,
                 rival,
                 ..
             } = change;
-            self.cache.observer_mut(observer).current_epoch = Some(current_epoch);
+            self.cache.reporter_mut(reporter).current_epoch = Some(current_epoch);
             if let Some(rival) = rival {
-                rivals.push((observer, current_epoch, rival));
+                rivals.push((reporter, current_epoch, rival));
             }
         }
-        self.session.put(&OBSERVERS, rows).await?;
-        for (observer, current_epoch, rival) in rivals {
-            self.record_rival(observer, rival).await?;
-            self.record_conflict(observer, current_epoch, rival.seen_at)
+        self.session.put(&REPORTERS, rows).await?;
+        for (reporter, current_epoch, rival) in rivals {
+            self.record_rival(reporter, rival).await?;
+            self.record_conflict(reporter, current_epoch, rival.seen_at)
                 .await?;
             report.conflicts.push(IdentityConflict {
-                observer: observer.to_owned(),
+                reporter: reporter.to_owned(),
                 epoch: current_epoch.epoch,
                 rival_epoch: rival.epoch,
             });
@@ -521,11 +521,11 @@ impl Transaction {
         Ok(())
     }
 
-    /// Records a second agent in the observer's row, unless a later sighting is already recorded there.
-    async fn record_rival(&mut self, observer: &str, rival: Sighting) -> Result<(), StoreError> {
+    /// Records a second agent in the reporter's row, unless a later sighting is already recorded there.
+    async fn record_rival(&mut self, reporter: &str, rival: Sighting) -> Result<(), StoreError> {
         let text = "UPDATE ha_observer_stored SET rival_epoch = ?, rival_at = ? \
              WHERE observer = ? AND coalesce(rival_at, 0) < ?";
-        let values = values![rival.epoch, rival.seen_at, observer, rival.seen_at];
+        let values = values![rival.epoch, rival.seen_at, reporter, rival.seen_at];
         self.session
             .run("failed to record a duplicate host name", text, values)
             .await?;
@@ -536,19 +536,19 @@ impl Transaction {
     /// last seen.
     async fn record_conflict(
         &mut self,
-        observer: &str,
-        current_epoch: ObserverEpoch,
+        reporter: &str,
+        current_epoch: ReporterEpoch,
         seen_at: i64,
     ) -> Result<(), StoreError> {
         let text = "DELETE FROM ha_change WHERE observer = ? AND since = ? AND meter = ?";
-        let values = values![observer, current_epoch.began_at, CONFLICT];
+        let values = values![reporter, current_epoch.began_at, CONFLICT];
         self.session.run(CHANGES.operation, text, values).await?;
         // The conflict is stored like a state that has the value 1 from `since` to `before_until`.
         let row = vec![
             ("since", current_epoch.began_at.into()),
-            ("observer", observer.into()),
+            ("observer", reporter.into()),
             ("meter", CONFLICT.into()),
-            ("resource_id", observer.into()),
+            ("resource_id", reporter.into()),
             ("epoch", current_epoch.epoch.into()),
             ("seq", 0.into()),
             ("volume", 1.0.into()),
@@ -558,33 +558,33 @@ impl Transaction {
         self.session.put(&CHANGES, vec![row]).await
     }
 
-    fn current_epoch(&self, observer: &str) -> Option<ObserverEpoch> {
-        self.cache.observer(observer)?.current_epoch
+    fn current_epoch(&self, reporter: &str) -> Option<ReporterEpoch> {
+        self.cache.reporter(reporter)?.current_epoch
     }
 
     /// Records the paths. Duplicates from a removed host do not recreate its paths.
     async fn put_paths(&mut self, deduplicated: &Deduplicated<'_>) -> Result<(), StoreError> {
         let mut newest = batch::newest_by_path(deduplicated);
-        newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
+        newest.retain(|((reporter, _), _)| self.current_epoch(reporter).is_some());
         self.put_path_rows(newest.iter().map(|((_, path), reading)| (*path, reading)))
             .await?;
         let mut hosts_with_new_path = Vec::new();
-        for ((observer, path), _) in newest {
-            let cached_paths = &mut self.cache.observer_mut(observer).paths;
+        for ((reporter, path), _) in newest {
+            let cached_paths = &mut self.cache.reporter_mut(reporter).paths;
             if !cached_paths.contains(path) {
                 cached_paths.insert(path.to_owned());
-                hosts_with_new_path.push(observer);
+                hosts_with_new_path.push(reporter);
             }
         }
         // Only a new path can take a host over the limit.
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
         let query = "count(*) FROM ha_path WHERE observer = ?";
-        let values = |observer: &&str| values![*observer];
-        for observer in self
-            .find_observers_over_limit(query, limit, &hosts_with_new_path, values)
+        let values = |reporter: &&str| values![*reporter];
+        for reporter in self
+            .find_reporters_over_limit(query, limit, &hosts_with_new_path, values)
             .await?
         {
-            self.trim_paths(observer).await?;
+            self.trim_paths(reporter).await?;
         }
         Ok(())
     }
@@ -606,7 +606,7 @@ impl Transaction {
     }
 
     /// Deletes a host's paths beyond [`MAX_PATHS`], keeping those with the newest readings.
-    async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
+    async fn trim_paths(&mut self, reporter: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest publisher URLs";
         // SQL allows `OFFSET` only with a `LIMIT`, which here is merely large.
         let text = "SELECT path FROM ha_path WHERE observer = ? \
@@ -614,13 +614,13 @@ impl Transaction {
         let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
         let excess: Vec<String> = self
             .session
-            .fetch_all(operation, text, values![observer, limit])
+            .fetch_all(operation, text, values![reporter, limit])
             .await?;
         for path in excess {
             let text = "DELETE FROM ha_path_stored WHERE observer = ? AND path = ?";
-            let values = values![observer, path.as_str()];
+            let values = values![reporter, path.as_str()];
             self.session.run(operation, text, values).await?;
-            self.cache.observer_mut(observer).paths.remove(&path);
+            self.cache.reporter_mut(reporter).paths.remove(&path);
         }
         Ok(())
     }
@@ -643,30 +643,30 @@ impl Transaction {
         windows: &Windows<'_>,
         repeating_hosts: &[&str],
     ) -> Result<(), StoreError> {
-        let new = instance_rounds::by_observer(deduplicated);
-        let observers: Vec<&str> = new.keys().copied().collect();
-        let mut stored_by_observer = self.read_instance_rounds(&observers).await?;
+        let new = instance_rounds::by_reporter(deduplicated);
+        let reporters: Vec<&str> = new.keys().copied().collect();
+        let mut stored_by_reporter = self.read_instance_rounds(&reporters).await?;
         let mut changed = Vec::new();
         let mut rows = Vec::new();
         let mut completed = Vec::new();
-        for (observer, new) in &new {
-            let mut stored = stored_by_observer.remove(observer).unwrap_or_default();
+        for (reporter, new) in &new {
+            let mut stored = stored_by_reporter.remove(reporter).unwrap_or_default();
             stored.sort_unstable_by_key(|round| round.order);
-            let updated = instance_rounds::update_rounds(observer, &stored, new, windows);
+            let updated = instance_rounds::update_rounds(reporter, &stored, new, windows);
             // For a repeated poll, `ha_present` takes the confirmation from the host's `instance.round` row.
-            let is_repeat = repeating_hosts.binary_search(observer).is_ok();
+            let is_repeat = repeating_hosts.binary_search(reporter).is_ok();
             if !is_repeat {
                 for round in &updated.completed {
-                    completed.push(confirmation_row(observer, round));
+                    completed.push(confirmation_row(reporter, round));
                 }
             }
             if updated.to_store != stored {
-                changed.push(*observer);
+                changed.push(*reporter);
                 rows.extend(
                     updated
                         .to_store
                         .iter()
-                        .map(|round| instance_round_row(observer, round)),
+                        .map(|round| instance_round_row(reporter, round)),
                 );
             }
         }
@@ -680,21 +680,21 @@ impl Transaction {
         self.session.put(&INSTANCE_ROUNDS, rows).await
     }
 
-    /// Reads the stored instance rounds of these observers.
+    /// Reads the stored instance rounds of these reporters.
     async fn read_instance_rounds<'o>(
         &mut self,
-        observers: &[&'o str],
+        reporters: &[&'o str],
     ) -> Result<BTreeMap<&'o str, Vec<InstanceRound>>, StoreError> {
         let columns = "epoch, seq, instances, missing, received_at";
         let rows: Vec<(&&str, InstanceRound)> = self
             .session
-            .find(&INSTANCE_ROUNDS, columns, observers, observer_key)
+            .find(&INSTANCE_ROUNDS, columns, reporters, reporter_key)
             .await?;
-        let mut by_observer: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
-        for (observer, round) in rows {
-            by_observer.entry(*observer).or_default().push(round);
+        let mut by_reporter: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        for (reporter, round) in rows {
+            by_reporter.entry(*reporter).or_default().push(round);
         }
-        Ok(by_observer)
+        Ok(by_reporter)
     }
 }
 
@@ -704,13 +704,13 @@ fn key_uses<'a>(deduplicated: &Deduplicated<'a>) -> Vec<(&'a str, u32)> {
     for row in &deduplicated.new {
         if let Some(reading) = row.live() {
             let number = key_number(row.received.evidence.proof);
-            uses.push((reading.observer, number));
+            uses.push((reading.reporter, number));
         }
     }
     uses
 }
 
-/// Groups the indexes of one observer's updated states by the poll that produced them.
+/// Groups the indexes of one reporter's updated states by the poll that produced them.
 fn group_by_poll<'a>(
     changes: &[(StateKey<'a>, StateChange<'_, '_>)],
 ) -> BTreeMap<PollKey<'a>, Vec<usize>> {
@@ -724,8 +724,8 @@ fn group_by_poll<'a>(
                 epoch: reading.order.epoch,
                 observed_at: reading.observed_at,
                 is_heartbeat: key.meter == meters::HEARTBEAT.name
-                    && key.resource_id == key.observer,
-                probed_host: probed_host::host_of(key.observer, key.meter, key.resource_id),
+                    && key.resource_id == key.reporter,
+                probed_host: probed_host::host_of(key.reporter, key.meter, key.resource_id),
             };
             polls.entry(poll).or_default().push(index);
         }

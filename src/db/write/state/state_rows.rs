@@ -10,14 +10,14 @@ use crate::json::{self, NonFinite};
 use crate::plan::batch::{KnownState, StateKey};
 use crate::plan::rounds::SharedRound;
 use crate::plan::rows::{self, AgentReading};
-use crate::plan::state::identity::ObserverChange;
+use crate::plan::state::identity::ReporterChange;
 use crate::plan::state::instance_rounds::InstanceRound;
 use crate::plan::value_run::ValueRun;
 use crate::session::SqlColumn;
 
-/// The key that selects an observer's rows.
-pub(crate) fn observer_key(observer: &&str) -> Vec<SqlColumn> {
-    vec![("observer", (*observer).into())]
+/// The key that selects a reporter's rows.
+pub(crate) fn reporter_key(reporter: &&str) -> Vec<SqlColumn> {
+    vec![("observer", (*reporter).into())]
 }
 
 /// A row of `ha_state`.
@@ -39,7 +39,7 @@ pub(crate) fn state_row(
     };
     let metadata = received.metadata.as_map().unwrap_or_default();
     vec![
-        ("observer", reading.observer.into()),
+        ("observer", reading.reporter.into()),
         ("meter", (&received.meter.name).into()),
         ("resource_id", (&received.resource_id).into()),
         ("epoch", run.order.epoch.into()),
@@ -77,7 +77,7 @@ pub(crate) fn state_row(
 /// The values for [`super::RECORD_LATEST_SAMPLE`], which refers to them by these names.
 pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
     vec![
-        ("key_observer", key.observer.into()),
+        ("key_observer", key.reporter.into()),
         ("key_meter", key.meter.into()),
         ("key_resource", key.resource_id.into()),
         ("at", state.in_history.map(|sample| sample.at).into()),
@@ -89,10 +89,10 @@ pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn
 }
 
 /// A row of `ha_observer`, which also names `collector` as the owner of the host.
-pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
+pub(crate) fn reporter_row(change: &ReporterChange<'_>, collector: &str) -> Vec<SqlColumn> {
     let newest = &change.newest;
     vec![
-        ("observer", newest.observer.into()),
+        ("observer", newest.reporter.into()),
         ("epoch", newest.order.epoch.into()),
         ("seq", newest.order.seq.into()),
         ("began_at", change.current_epoch.began_at.into()),
@@ -106,7 +106,7 @@ pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<
 /// A row of `ha_path`.
 pub(crate) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
     vec![
-        ("observer", newest.observer.into()),
+        ("observer", newest.reporter.into()),
         ("path", path.into()),
         ("epoch", newest.order.epoch.into()),
         ("seq", newest.order.seq.into()),
@@ -141,7 +141,7 @@ pub(crate) fn change_row(
 ) -> Vec<SqlColumn> {
     vec![
         ("since", reading.received_at.into()),
-        ("observer", key.observer.into()),
+        ("observer", key.reporter.into()),
         ("meter", key.meter.into()),
         ("resource_id", key.resource_id.into()),
         ("epoch", reading.order.epoch.into()),
@@ -153,7 +153,7 @@ pub(crate) fn change_row(
 }
 
 /// A row of `ha_round`.
-pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
+pub(crate) fn shared_round_row(reporter: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
         base,
         observed_at,
@@ -165,7 +165,7 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
     } = row;
     let volumes = serde_json::to_string(volumes).unwrap_or_default();
     vec![
-        ("observer", observer.into()),
+        ("observer", reporter.into()),
         ("round", round.into()),
         ("epoch", base.epoch.into()),
         ("first_seq", base.seq.into()),
@@ -179,9 +179,9 @@ pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
 }
 
 /// The values for [`super::CONFIRM_INSTANCES`], which marks the instances of a complete round as still present.
-pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+pub(crate) fn confirmation_row(reporter: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
-        ("key_observer", observer.into()),
+        ("key_observer", reporter.into()),
         ("key_epoch", round.order.epoch.into()),
         ("first", round.first_seq().into()),
         ("last", round.order.seq.into()),
@@ -190,9 +190,9 @@ pub(crate) fn confirmation_row(observer: &str, round: &InstanceRound) -> Vec<Sql
 }
 
 /// A row of `ha_instance_round`.
-pub(crate) fn instance_round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+pub(crate) fn instance_round_row(reporter: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
-        ("observer", observer.into()),
+        ("observer", reporter.into()),
         ("epoch", round.order.epoch.into()),
         ("seq", round.order.seq.into()),
         ("instances", round.instances.into()),

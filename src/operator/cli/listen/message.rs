@@ -150,7 +150,7 @@ impl Claims {
     fn from_reading(reading: &Received, now: UtcTime) -> Self {
         let identity = reading.identity.as_ref();
         Claims {
-            observer: identity.map(|identity| identity.observer.clone()),
+            observer: identity.map(|identity| identity.reporter.clone()),
             epoch: identity.map(|identity| identity.epoch),
             seq: identity.map(|identity| identity.seq),
             path: reading.path.clone(),
@@ -282,7 +282,7 @@ mod tests {
     fn datagram(observer: &str, secret: &str) -> Vec<u8> {
         let reading = Reading {
             identity: Identity {
-                observer: observer.to_owned(),
+                reporter: observer.to_owned(),
                 epoch: 7,
                 seq: 9,
             },

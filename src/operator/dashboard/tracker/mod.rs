@@ -136,7 +136,7 @@ impl Tracker {
         self.silent_collectors = silent_collector_names(&roster.collectors);
         // Known hosts that have left the roster are read too, because a read that finds no rows removes them.
         let scheduled_hosts = self.schedule.hosts().map(str::to_owned);
-        let agents = roster.agents.into_iter().map(|agent| agent.observer);
+        let agents = roster.agents.into_iter().map(|agent| agent.reporter);
         let all: BTreeSet<String> = agents.chain(scheduled_hosts).collect();
         self.read_hosts(database, all).await?;
         Ok(Times {
@@ -221,7 +221,7 @@ impl Tracker {
             .collect();
         self.silent_collectors = silent;
         for agent in roster.agents {
-            let name = agent.observer.clone();
+            let name = agent.reporter.clone();
             let was_known = unlisted.remove(name.as_str());
             let has_collector_changed = changed_collectors.contains(&agent.collector);
             // This stores the time last seen, which needs no read of the host's rows.
@@ -247,10 +247,10 @@ impl Tracker {
             self.summary.update(names, &fleet);
             let mut row_counts: BTreeMap<&str, usize> = BTreeMap::new();
             for state in &fleet.states {
-                *row_counts.entry(&state.observer).or_default() += 1;
+                *row_counts.entry(&state.reporter).or_default() += 1;
             }
-            for agent in &fleet.observers {
-                *row_counts.entry(&agent.observer).or_default() += 1;
+            for agent in &fleet.reporters {
+                *row_counts.entry(&agent.reporter).or_default() += 1;
             }
             for name in names {
                 let row_count = row_counts.get(name.as_str()).copied().unwrap_or(0);

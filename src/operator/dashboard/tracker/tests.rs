@@ -76,7 +76,7 @@ impl Fixture {
         *seq += 1;
         let reading = Received {
             identity: Some(Identity {
-                observer: host.to_owned(),
+                reporter: host.to_owned(),
                 epoch: 1,
                 seq: *seq,
             }),

@@ -153,7 +153,7 @@ mod tests {
     fn round(seq: u64, readings: usize) -> Undelivered {
         let reading = Reading {
             identity: Identity {
-                observer: "n".into(),
+                reporter: "n".into(),
                 epoch: 1,
                 seq,
             },

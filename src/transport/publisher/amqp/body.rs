@@ -138,7 +138,7 @@ mod tests {
         ];
         let reading = |(seq, size): (u64, &usize)| Reading {
             identity: Identity {
-                observer: "n".into(),
+                reporter: "n".into(),
                 epoch: 1,
                 seq,
             },

@@ -129,7 +129,7 @@ fn decode_reading(message: msgpack::Message<'_>) -> Option<Reading> {
     };
     Some(Reading {
         identity: Identity {
-            observer: text("o")?,
+            reporter: text("o")?,
             epoch: fields.get("e")?.as_u64()?,
             seq: fields.get("n")?.as_u64()?,
         },

@@ -40,7 +40,7 @@ fn later(by: Duration) -> UtcTime {
 fn reading(seq: u64, padding: usize) -> Reading {
     Reading {
         identity: Identity {
-            observer: "compute-1".into(),
+            reporter: "compute-1".into(),
             epoch: 1_462_330_921_123,
             seq,
         },
@@ -548,11 +548,11 @@ fn any_reading() -> impl Strategy<Value = Reading> {
     );
     let identity = (".{0,8}", any::<u64>(), any::<u64>(), ".{0,8}");
     (identity, sample).prop_map(|(identity, sample)| {
-        let (observer, epoch, seq, message_id) = identity;
+        let (reporter, epoch, seq, message_id) = identity;
         let (meter, volume, resource_id, user_id, project_id, micros, metadata) = sample;
         Reading {
             identity: Identity {
-                observer,
+                reporter,
                 epoch,
                 seq,
             },

@@ -47,7 +47,7 @@ fn reading(seq: u64, metadata: Metadata) -> Reading {
     let time = UtcTime::from_unix_micros(1_462_330_921_123_456);
     Reading {
         identity: Identity {
-            observer: "node-1".to_owned(),
+            reporter: "node-1".to_owned(),
             epoch: 7,
             seq,
         },

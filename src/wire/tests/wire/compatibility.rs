@@ -9,7 +9,7 @@ fn reading(seq: u64, volume: Volume, metadata: Vec<(&str, Value)>) -> Reading {
     let metadata = metadata.into_iter();
     Reading {
         identity: Identity {
-            observer: "node-1".to_owned(),
+            reporter: "node-1".to_owned(),
             epoch: 1_462_330_921_123,
             seq,
         },

@@ -216,7 +216,7 @@ fn documented_example_is_accepted_over_udp_and_amqp() {
     assert_eq!((received.len(), refusals), (1, vec![]));
     let by_udp = received.remove(0);
     let identity = by_udp.identity.as_ref().unwrap();
-    assert_eq!((identity.observer.as_str(), identity.seq), ("node-1", 9));
+    assert_eq!((identity.reporter.as_str(), identity.seq), ("node-1", 9));
 
     let body = unwrapped(&page, "body");
     let body = envelope::open(body.as_bytes()).unwrap();

@@ -260,7 +260,7 @@ fn identity_fields_must_be_all_valid_or_all_absent() {
         keys.map(|key| (key, absent())).to_vec()
     };
     let whole = Identity {
-        observer: "node-1".to_owned(),
+        reporter: "node-1".to_owned(),
         epoch: 7,
         seq: 9,
     };
@@ -781,13 +781,13 @@ prop_compose! {
 
 prop_compose! {
     fn any_reading()(
-        observer in "[a-z0-9.-]{1,20}",
+        reporter in "[a-z0-9.-]{1,20}",
         epoch in any::<u64>(),
         seq in 1u64..,
         message_id in "[0-9a-f-]{36}",
         sample in any_sample(),
     ) -> Reading {
-        Reading { identity: Identity { observer, epoch, seq }, message_id, sample }
+        Reading { identity: Identity { reporter, epoch, seq }, message_id, sample }
     }
 }
 

@@ -72,8 +72,8 @@ fn wait_until_acknowledged(server: &Server) {
 }
 
 /// Encodes `count` readings, numbered from 1, in bodies of `size` readings.
-fn bodies(observer: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
-    let readings: Vec<Reading> = (1..=count).map(|seq| reading(observer, seq)).collect();
+fn bodies(reporter: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
+    let readings: Vec<Reading> = (1..=count).map(|seq| reading(reporter, seq)).collect();
     readings.chunks(size).map(body).collect()
 }
 

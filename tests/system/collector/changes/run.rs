@@ -128,7 +128,7 @@ async fn play(
     is_cut_off: Arc<AtomicBool>,
 ) -> Played {
     Agent::new(SPARE).poll(false, &sites);
-    let mut observer = Agent::new("observer");
+    let mut reporter = Agent::new("observer");
     let mut ticks =
         tokio::time::interval(Duration::from_secs(1) / u32::try_from(hosts.len()).unwrap());
     let mut second = 0;
@@ -138,7 +138,7 @@ async fn play(
         } else {
             &sites[..]
         };
-        observer.probe(SPARE, reached);
+        reporter.probe(SPARE, reached);
         for (agent, timeline) in &mut hosts {
             ticks.tick().await;
             timeline.play(agent, second, reached);

@@ -48,7 +48,7 @@ fn reading(host: &str, seq: u64) -> Received {
     let tags = vec![("cluster".to_owned(), Value::from("west, \"1\""))];
     Received {
         identity: Some(Identity {
-            observer: host.to_owned(),
+            reporter: host.to_owned(),
             epoch: 1_700_000_000_000,
             seq,
         }),

@@ -21,7 +21,7 @@ struct Fleet {
     seq: u64,
     /// The hosts that report, with their secrets.
     reporting: Vec<(&'static str, &'static str)>,
-    /// The hosts that the observer `ctl` reports as unreachable.
+    /// The hosts that the reporter `ctl` reports as unreachable.
     unreachable: Vec<&'static str>,
 }
 

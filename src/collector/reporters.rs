@@ -9,9 +9,9 @@ use ha_support::metrics::metrics;
 
 use crate::receiver::ttl_map::TtlMap;
 
-/// Maximum number of tracked observers, far above any fleet size. Additional observers are not counted until entries
+/// Maximum number of tracked reporters, far above any fleet size. Additional reporters are not counted until entries
 /// expire.
-const OBSERVERS_MAX: usize = 65_536;
+const REPORTERS_MAX: usize = 65_536;
 /// Maximum number of tracked host name conflicts, such as those caused by cloned images. Additional conflicts are
 /// neither counted nor logged individually.
 const CONFLICTS_MAX: usize = 1024;
@@ -19,7 +19,7 @@ const CONFLICTS_MAX: usize = 1024;
 metrics! {
     /// Metrics about recently seen agents.
     METRICS:
-    OBSERVERS = Gauge::new("ceilometer_ha_observers", &[],
+    REPORTERS = Gauge::new("ceilometer_ha_observers", &[],
         "Agents with a reading stored in the last minute");
     CLOCK_AHEAD = Gauge::new("ceilometer_ha_observer_clock_ahead_seconds", &[],
         "Maximum number of seconds by which an agent's clock is ahead of the collector's; 0 if none is ahead");
@@ -29,39 +29,39 @@ metrics! {
         "Host names used by two agents in the last minute");
 }
 
-/// The observers that were seen in the last minute.
+/// The reporters that were seen in the last minute.
 #[derive(Debug, Default)]
-pub(super) struct Observers {
-    /// How far each observer's clock is behind the collector's. Negative if it is ahead.
-    seconds_behind: TtlMap<f64, OBSERVERS_MAX>,
+pub(super) struct Reporters {
+    /// How far each reporter's clock is behind the collector's. Negative if it is ahead.
+    seconds_behind: TtlMap<f64, REPORTERS_MAX>,
     /// The host names that two agents use.
     conflicts: TtlMap<(), CONFLICTS_MAX>,
 }
 
-impl Observers {
+impl Reporters {
     /// Records the arrival of a reading. `observed_at` is on the agent's clock, and `arrived_at` on the collector's.
     pub(super) fn record_reading(
         &mut self,
-        observer: &str,
+        reporter: &str,
         observed_at: UtcTime,
         arrived_at: UtcTime,
         now: Instant,
     ) {
         let seconds_behind = arrived_at.seconds_since(observed_at);
-        self.seconds_behind.note(observer, seconds_behind, now);
+        self.seconds_behind.note(reporter, seconds_behind, now);
     }
 
     /// Records that two agents use this host name. Returns true if the conflict is new.
-    pub(super) fn record_conflict(&mut self, observer: &str, now: Instant) -> bool {
-        self.conflicts.note(observer, (), now)
+    pub(super) fn record_conflict(&mut self, reporter: &str, now: Instant) -> bool {
+        self.conflicts.note(reporter, (), now)
     }
 
-    /// The names of recently seen observers.
+    /// The names of recently seen reporters.
     pub(super) fn names(&self, now: Instant) -> impl Iterator<Item = &str> {
         self.seconds_behind.all(now).map(|(name, _, _)| name)
     }
 
-    /// Updates the gauges for the number of observers, the maximum clock offsets and the number of conflicts.
+    /// Updates the gauges for the number of reporters, the maximum clock offsets and the number of conflicts.
     pub(super) fn measure(&self, now: Instant) {
         let mut count = 0_usize;
         let mut most_ahead = 0.0_f64;
@@ -71,7 +71,7 @@ impl Observers {
             most_ahead = most_ahead.max(-seconds_behind);
             most_behind = most_behind.max(seconds_behind);
         }
-        OBSERVERS.set(&[], count);
+        REPORTERS.set(&[], count);
         CLOCK_AHEAD.set(&[], most_ahead);
         CLOCK_BEHIND.set(&[], most_behind);
         CONFLICTS.set(&[], self.conflicts.all(now).count());
@@ -88,16 +88,16 @@ mod tests {
     use crate::receiver::ttl_map::TTL;
 
     #[test]
-    fn gauges_report_observers_and_clock_offsets_for_one_minute() {
+    fn gauges_report_reporters_and_clock_offsets_for_one_minute() {
         let at = |seconds: i64| UtcTime::from_unix_micros(seconds * 1_000_000);
         let start = clock::now();
-        let mut observers = Observers::default();
-        observers.record_reading("a", at(998), at(1000), start);
-        observers.record_reading("b", at(1007), at(1000), start);
-        observers.record_reading("b", at(1008), at(1001), start + Duration::from_secs(1));
+        let mut reporters = Reporters::default();
+        reporters.record_reading("a", at(998), at(1000), start);
+        reporters.record_reading("b", at(1007), at(1000), start);
+        reporters.record_reading("b", at(1008), at(1001), start + Duration::from_secs(1));
         let gauges = |now| {
-            observers.measure(now);
-            [&OBSERVERS, &CLOCK_AHEAD, &CLOCK_BEHIND].map(|gauge| gauge.one(&[]).get())
+            reporters.measure(now);
+            [&REPORTERS, &CLOCK_AHEAD, &CLOCK_BEHIND].map(|gauge| gauge.one(&[]).get())
         };
         assert_eq!(gauges(start + Duration::from_secs(2)), [2.0, 7.0, 2.0]);
         assert_eq!(gauges(start + TTL), [1.0, 7.0, 0.0], "a has gone silent");
