@@ -100,7 +100,7 @@ def running(hosts: Sequence[Record], servers: Sequence[str]) -> dict[str, list[s
         facts = host["ansible_facts"]
         names = [host["inventory_hostname"], host.get("ansible_host"), facts.get("nodename"), facts.get("fqdn"),
                  *facts.get("all_ipv4_addresses", []), *facts.get("all_ipv6_addresses", [])]
-        return urlsplit(f"//{server}").hostname in (str(name).lower() for name in names)
+        return urlsplit(f"//{server}").hostname in [str(name).lower() for name in names]
 
     return {"hosts": [host["inventory_hostname"] for host in hosts if any(runs(host, server) for server in servers)],
             "others": [server for server in servers if not any(runs(host, server) for host in hosts)]}
