@@ -191,7 +191,6 @@ fn new_cloud(site: Site, hosts: &[String]) -> World {
         "c1,c2 decider".to_owned(),
         "policy drain_mode auto".to_owned(),
         "policy crash_restarts_per_hour 2".to_owned(),
-        "policy return_fenced_after 600s".to_owned(),
     ];
     for (index, host) in hosts.iter().enumerate() {
         lines.extend(host_lines(site, index, host));
