@@ -19,7 +19,7 @@ pub struct Input {
     pub preflight: Preflight,
     /// By host, the observers that probe it on its storage network.
     pub storage_observers: BTreeMap<String, BTreeSet<String>>,
-    /// Whether the decider has a notification channel, or its metrics are being scraped.
+    /// Whether the decider has a notification channel, or the operator has declared that Prometheus alerts a person.
     pub is_watched: bool,
 }
 

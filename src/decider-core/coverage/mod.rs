@@ -282,7 +282,7 @@ fn general_findings(
     let may_fail_over = observed < hosts.len();
     if may_fail_over && !input.is_watched {
         findings.push(Reason::NobodyTold.because(
-            "the decider has no notification channel and nothing scrapes its metrics, so nobody would be told \
+            "the decider has no notification channel, and prometheus_alerts is not set, so nobody would be told \
              that a failover needs a person",
         ));
     }

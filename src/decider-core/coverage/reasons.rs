@@ -193,7 +193,7 @@ impl Reason {
             Reason::BmcOnly => (Protected, "with Ceph, give the decider a login and add `- ceph: main` as the host's last fence level (playbook: `ceilometer_ha_ceph_fence: true`); otherwise add the host's switched outlets; see docs/guide/fence-devices.md"),
             Reason::DiskOutsideCeph => (Protected, "if Ceph's monitors were replaced, cold-migrate the instance; otherwise move all its disks to the cluster of its host's Ceph level, or add the host's switched outlets as a fence level"),
             Reason::CephFenceOnly => (Protected, "add the host's BMC or switched outlets as a fence level, if it has any"),
-            Reason::NobodyTold => (Protected, "set [decider] mail_to or webhook_url_file (docs/guide/notifications.md), or let Prometheus scrape the deciders and load the alert rules"),
+            Reason::NobodyTold => (Protected, "set [decider] mail_to or webhook_url_file (docs/guide/notifications.md), or let Prometheus scrape the deciders, load the alert rules and set [decider] prometheus_alerts"),
             Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
             Reason::BrokerUnverified => (Protected, "run the playbook, or give the decider an account on Nova's broker in [decider] nova_transport_url_file (docs/guide/fence-devices.md)"),
             Reason::UefiVariables => (Protected, "check that it boots from the fallback loader in EFI/BOOT, and needs no Secure Boot key of its own"),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use ha_app::health::is_scraped;
 use ha_db::Database;
 use ha_decider_core::coverage::{
     self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
@@ -271,7 +270,7 @@ impl Job {
             state: state.clone(),
             facts: facts.clone(),
             nova: setup.files.nova.clone(),
-            is_watched: !setup.files.channels.is_empty() || is_scraped(),
+            is_watched: !setup.files.channels.is_empty() || setup.notifications.prometheus_alerts,
             database: Database::new(connection, is_written)?,
             journal: journal.sibling(connection)?,
             token,
