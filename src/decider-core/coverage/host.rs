@@ -131,6 +131,7 @@ fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
             Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
         }
         cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),
+        Cause::SharedSecret => Reason::SharedSecret.because(detail),
         Cause::AgentStopped => Reason::AgentStopped.because(detail),
         Cause::TooFewObservers => {
             let observers = case.unreachable_since().len();

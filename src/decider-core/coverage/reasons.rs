@@ -52,6 +52,7 @@ codes! {
 
         // The recovery would need an approval. With `ConvergedRole`, that is so only after a loss of storage.
         ApproveMode = "approve_mode",
+        SharedSecret = "shared_secret",
         AgentStopped = "agent_stopped",
         TooFewObservers = "too_few_observers",
         NoStorageObserver = "no_storage_observer",
@@ -166,6 +167,7 @@ impl Reason {
             Reason::StartsOnBoot => (Unprotected, "run virsh autostart --disable UUID on its host, and set ON_BOOT=ignore for libvirt-guests"),
 
             Reason::ApproveMode => (NeedsApproval, "switch the cluster to auto mode when you trust its record"),
+            Reason::SharedSecret => (NeedsApproval, "run the playbook, or give the host a key of its own (docs/guide/security.md)"),
             Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
             Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings; an observer probes at most 5,000 learned addresses, and logs the hosts that it skips"),
             Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),

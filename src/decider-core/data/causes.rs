@@ -54,6 +54,7 @@ codes! {
         CopyUnseen = "copy_unseen",
         /// The host has only a Ceph level, and may be running.
         NoPowerLevel = "no_power_level",
+        SharedSecret = "shared_secret",
     }
 
     /// The kind of remedy that opens a closed gate.
@@ -107,6 +108,7 @@ impl Cause {
             Cause::Hung => "the host is silent but answers pings: it is hung, or only its management network is down",
             Cause::CopyUnseen => "Nova has evacuated its guests, but no second copy has been seen",
             Cause::NoPowerLevel => "the host is running, and only the Ceph blocklist can fence it",
+            Cause::SharedSecret => "its agent has no key of its own, so another node could have forged its failure",
             Cause::CephClientAlive => "the host answers nowhere, but a client there still reaches Ceph",
             Cause::TooFewObservers => "too few observers confirm the failure",
             Cause::NoStorageObserver => "no observer probes the host on the storage network",
@@ -153,6 +155,7 @@ impl Cause {
             | Cause::NoStorageObserver
             | Cause::CephClientAlive
             | Cause::CopyUnseen
+            | Cause::SharedSecret
             | Cause::NoPowerLevel => return None,
         })
     }
@@ -197,6 +200,7 @@ impl Cause {
             | Cause::NoStorageObserver
             | Cause::CephClientAlive
             | Cause::CopyUnseen
+            | Cause::SharedSecret
             | Cause::NoPowerLevel => false,
         }
     }

@@ -120,6 +120,9 @@ pub struct Host {
     pub nfs_mounts: Vec<NfsMount>,
     #[serde(default)]
     pub safeguards: Safeguards,
+    /// Whether its agent has no key of its own, so that any other node can forge its readings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_shared_secret: bool,
 }
 
 /// The settings of a node that make its boot safe even if no decider can react.

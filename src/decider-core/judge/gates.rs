@@ -537,12 +537,16 @@ fn weigh_storage_failure(
     closed_with(Cause::UnaffectedGuests, detail)
 }
 
-/// The gate `operator`: closed by the stop file, by `approve` mode, or if the host may still be working.
+/// The gate `operator`: closed by the stop file, by `approve` mode, if the host may still be working, or if its
+/// readings could be forged.
 fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
         return closed(Cause::StopFile);
     }
     check_host_cannot_be_working(case, verdict)?;
+    if case.host.uses_shared_secret {
+        return closed(Cause::SharedSecret);
+    }
     match case.mode() {
         Mode::Approve => closed(Cause::ApproveMode),
         Mode::Observe | Mode::Auto if case.ceph_clients == CephClients::Gone => Ok(format!(

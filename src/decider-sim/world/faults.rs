@@ -108,6 +108,8 @@ faults! {
         GatewayFiltersPings = "gateway-filters-pings",
         /// The agent reports the state of its storage as unknown.
         StorageUnmeasured = "storage-unmeasured",
+        /// The agent has no key of its own.
+        SharedSecret = "shared-secret",
         /// A firewall drops the observers' pings, and the collector has not noticed that.
         ProbesBlocked = "probes-blocked",
         /// The collector knows that the host ignores pings.

@@ -122,6 +122,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         libvirt_host: poll.and_then(|metadata| metadata.libvirt_host.clone()),
         instances_path: poll.and_then(|metadata| metadata.instances_path.clone()),
         nfs_mounts: poll.map_or(Vec::new(), |metadata| metadata.nfs_mounts.clone()),
+        uses_shared_secret: rows.last_key_use.is_none_or(|(_, number)| number == 0),
         safeguards: Safeguards {
             prevents_autostart: poll.is_some_and(|metadata| metadata.prevents_autostart),
             requires_mount: poll.is_some_and(|metadata| metadata.requires_mount),

@@ -21,6 +21,10 @@ const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liv
      LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer \
      WHERE agent.observer IN (*) AND instr(agent.observer, '@') = 0";
 
+/// Selects when each host last used each key. The number 0 is the shared secret.
+const KEY_USES: &str =
+    "SELECT observer, number, last_used_at FROM ha_host_key WHERE observer IN (*)";
+
 /// Selects the other names by which the hosts are known.
 const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer IN (*)";
 
@@ -59,6 +63,8 @@ pub(super) struct HostRows {
     /// The `host_network.connectivity` readings about this host. They are read only if a probe reports the host as
     /// down, or if the host has lost its storage.
     pub(super) networks: Vec<Reading>,
+    /// When the agent's key was last used, and its number. Of several keys, this is the one used last.
+    pub(super) last_key_use: Option<(i64, i64)>,
 }
 
 /// A host's rows in `ha_observer`, `ha_liveness` and `ha_maintenance`.
@@ -172,12 +178,20 @@ pub(super) async fn read_with(
             own: Vec::new(),
             probes: Vec::new(),
             networks: Vec::new(),
+            last_key_use: None,
         };
         hosts.insert(rows.agent.name.clone(), rows);
     }
     for reading in fetch_readings(session, OWN_READINGS, names).await? {
         if let Some(rows) = hosts.get_mut(&reading.observer) {
             rows.own.push(reading);
+        }
+    }
+    let key_uses: Vec<(String, i64, i64)> =
+        fetch_for_names(session, operation, KEY_USES, names).await?;
+    for (name, number, used_at) in key_uses {
+        if let Some(rows) = hosts.get_mut(&name) {
+            rows.last_key_use = rows.last_key_use.max(Some((used_at, number)));
         }
     }
     add_probes(session, names, &mut hosts, needs_networks).await?;
@@ -318,6 +332,7 @@ mod tests {
         let select = |rest| format!("SELECT {COLUMNS}, {rest}");
         for (text, first) in [
             (AGENTS.to_owned(), "(observer=?)"),
+            (KEY_USES.to_owned(), "(observer=?)"),
             (select(OWN_READINGS), "observer=?"),
             (select(HOST_PROBES), "ix_ha_state_meter (meter=?)"),
             (select(NETWORK_PROBES), "ix_ha_state_meter (meter=?)"),

@@ -234,6 +234,7 @@ impl Record {
                 instances_path: machine.instances_path.clone(),
                 nfs_mounts: Vec::new(),
                 safeguards: machine.safeguards(),
+                uses_shared_secret: false,
                 late_since: None,
             },
         }
@@ -318,6 +319,7 @@ impl Record {
         self.silent_since = inputs.now;
         self.evidence.heartbeat = Heartbeat::Alive;
         self.announced = None;
+        self.evidence.uses_shared_secret = machine.faults.has(HostFault::SharedSecret);
         self.receive_addresses(machine);
         if !machine.is_compute {
             return;
