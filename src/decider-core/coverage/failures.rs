@@ -46,30 +46,37 @@ impl HostFailure {
     ) -> Option<Reason> {
         findings
             .filter(|finding| {
-                let is_only_warning = finding.effect == Protection::Protected;
-                !is_only_warning || self.is_stopped_by(finding.reason)
+                let stops_every_recovery =
+                    finding.effect != Protection::Protected && !hides_storage_loss(finding.reason);
+                stops_every_recovery || self.is_stopped_by(finding.reason)
             })
             .map(|finding| finding.reason)
             .min()
     }
 
-    /// Whether a warning with this reason stops the automatic recovery from this kind of failure.
+    /// Whether a finding that does not stop every recovery stops the automatic one from this kind of failure.
     pub fn is_stopped_by(self, reason: Reason) -> bool {
-        use Reason::{
-            AgentSilent, BmcOnly, CephFenceOnly, ConvergedRole, DiskOutsideCeph, NoStorageReading,
-            UnaffectedGuests,
-        };
+        use Reason::{BmcOnly, CephFenceOnly, ConvergedRole, DiskOutsideCeph, UnaffectedGuests};
         match self {
             HostFailure::Crash => false,
-            // The loss would go unnoticed (the first two), or the fence would need approval.
-            HostFailure::StorageLoss => matches!(
-                reason,
-                AgentSilent | NoStorageReading | ConvergedRole | UnaffectedGuests | CephFenceOnly
-            ),
+            HostFailure::StorageLoss => {
+                let needs_approval =
+                    matches!(reason, ConvergedRole | UnaffectedGuests | CephFenceOnly);
+                needs_approval || hides_storage_loss(reason)
+            }
             // Without the BMC, nothing can fence the host, or only Ceph can and the instance has a disk elsewhere.
             HostFailure::PowerLoss => matches!(reason, BmcOnly | DiskOutsideCeph),
         }
     }
+}
+
+/// Whether a loss of storage would go unnoticed, or would not be blamed on the host.
+fn hides_storage_loss(reason: Reason) -> bool {
+    use Reason::{AgentSilent, NoStorageReading, NoWitness, StorageUnprobed};
+    matches!(
+        reason,
+        AgentSilent | NoStorageReading | StorageUnprobed | NoWitness
+    )
 }
 
 /// Returns the outcome of each kind of failure for the instances of these hosts.

@@ -34,6 +34,8 @@ pub struct Cloud {
     pub catalog: BTreeSet<String>,
     /// The unfinished migrations, and all other migrations of the same instances.
     pub migrations: Vec<Migration>,
+    /// The status of each volume that Cinder would not attach to another host, or why that is unknown.
+    pub stuck_volumes: Result<BTreeMap<String, String>, String>,
     /// The free resources by provider name, or why they are unknown.
     pub free: Result<BTreeMap<String, Resources>, String>,
 }

@@ -10,6 +10,7 @@ use super::failures::FenceWithoutBmc;
 use super::input::{Input, Workload};
 use super::mounts::{self, InstancesPaths, UnguardedMounts};
 use super::reasons::{Finding, Protection, Reason, worst};
+use super::storage::{self, ProbeUsers};
 use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{GuestStorage, Target, Targets};
@@ -43,6 +44,7 @@ pub(super) struct InstanceChecker<'a> {
     migrations: HashMap<&'a str, Vec<&'a Migration>>,
     instances_paths: InstancesPaths<'a>,
     unguarded_mounts: UnguardedMounts<'a>,
+    probe_users: ProbeUsers<'a>,
 }
 
 impl<'a> InstanceChecker<'a> {
@@ -55,6 +57,7 @@ impl<'a> InstanceChecker<'a> {
             guests_by_host: index_by(&input.guests, |guest| &guest.host),
             migrations: index_by(&input.cloud.migrations, |row| &row.instance),
             instances_paths: InstancesPaths::new(&input.facts.hosts),
+            probe_users: ProbeUsers::new(&input.facts.hosts),
             unguarded_mounts: UnguardedMounts::new(&input.facts.hosts),
         }
     }
@@ -218,12 +221,14 @@ impl<'a> InstanceChecker<'a> {
             let message = format!("server groups could not be listed: {why}");
             findings.push(Reason::GroupsUnverified.because(message));
         }
+        findings.extend(storage::volume_finding(server, &self.input.cloud));
         findings.extend(guest.and_then(uefi_variables_finding));
         findings.extend(leftover_domain_finding(server, host_instances));
         findings.extend(self.outside_ceph_finding(server, host_instances));
         if let Some(guest) = guest {
             findings.extend(target_storage_finding(server, guest, host_instances));
             if let Some(host) = self.input.facts.hosts.get(host_instances.host) {
+                findings.extend(self.probe_users.finding(host, guest));
                 findings.extend(mounts::lasting_locks(host, guest));
                 findings.extend(self.instances_paths.mismatch(host, guest));
                 findings.extend(self.unguarded_mounts.finding(guest));

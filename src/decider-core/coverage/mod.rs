@@ -8,6 +8,7 @@
 //! | `input`, `rows`, `reasons` | what is read, what is published, and the codes |
 //! | `rehearsal` | the case of a host's death |
 //! | `host`, `instance` | the findings about each |
+//! | `storage` | the probes and witnesses of an instance's disks, and its volumes |
 //! | `failures` | the outcome of a crash, a storage loss and a power loss |
 //! | `domains` | the outcome of the loss of each failure domain |
 //! | `capacity`, `headroom` | the estimates of spare capacity |
@@ -30,6 +31,7 @@ mod reasons;
 mod rehearsal;
 mod rows;
 mod settings;
+mod storage;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

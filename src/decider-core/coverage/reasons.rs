@@ -45,6 +45,7 @@ codes! {
         NoStorageTarget = "no_storage_target",
         NeedsPowerLevel = "needs_power_level",
         InstanceBlocked = "instance_blocked",
+        VolumeStuck = "volume_stuck",
         NoCapacityEstimated = "no_capacity_estimated",
 
         // The host's boot would give the instance's disks a second writer.
@@ -69,12 +70,17 @@ codes! {
         NfsLocks = "nfs_locks",
         AutostartPossible = "autostart_possible",
         MountNotRequired = "mount_not_required",
+        VolumesUnverified = "volumes_unverified",
+
+        // A loss of storage would not lead to a failover.
+        AgentSilent = "agent_silent",
+        NoStorageReading = "no_storage_reading",
+        StorageUnprobed = "storage_unprobed",
+        NoWitness = "no_witness",
 
         // Warnings, which do not lower the protection.
         ObserveMode = "observe_mode",
-        AgentSilent = "agent_silent",
         ObserverSilent = "observer_silent",
-        NoStorageReading = "no_storage_reading",
         PingOnly = "ping_only",
         UnaffectedGuests = "unaffected_guests",
         FenceLevelUnusable = "fence_level_unusable",
@@ -163,6 +169,7 @@ impl Reason {
             Reason::NoStorageTarget => (Unprotected, "enable another host that keeps Nova's disks in the same pool or directory, under the same name"),
             Reason::NeedsPowerLevel => (Unprotected, "if Ceph's monitors were replaced, cold-migrate the instance; otherwise move all its disks to the cluster of its host's Ceph level, or give the host a BMC or switched outlets"),
             Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
+            Reason::VolumeStuck => (Unprotected, "wait for the operation to end, or run openstack volume set --state in-use --attached VOLUME"),
             Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
             Reason::StartsOnBoot => (Unprotected, "run virsh autostart --disable UUID on its host, and set ON_BOOT=ignore for libvirt-guests"),
 
@@ -183,12 +190,16 @@ impl Reason {
             Reason::NfsLocks => (Unverified, "mount the export with vers=4.1 or later, or else with nolock (docs/guide/storage.md)"),
             Reason::AutostartPossible => (Unverified, "run the playbook, or upgrade the agent's package and follow ceilometer-polling-ha --check on the host"),
             Reason::MountNotRequired => (Unverified, "run the playbook, or add RequiresMountsFor with that directory to nova-compute's unit (docs/guide/storage.md)"),
+            Reason::VolumesUnverified => (Unverified, "repair Cinder, or give the decider a credential as docs/guide/credentials.md describes"),
+
+            Reason::AgentSilent => (Unverified, "check the host and restart ceilometer-polling-ha"),
+            Reason::NoStorageReading => (Unverified, "set [compute] storage_server_address or storage_paths on the host, and check its agent's log"),
+            Reason::StorageUnprobed => (Unverified, "add that storage to [compute] storage_server_address or storage_paths on the host"),
+            Reason::NoWitness => (Unverified, "add that storage to [compute] storage_server_address on the other hosts of the cluster"),
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
-            Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
             Reason::ObserverSilent => (Protected, "repair the observer, or run a third one"),
             Reason::ConvergedRole => (Protected, "repair the other host"),
-            Reason::NoStorageReading => (Protected, "set [compute] storage_server_address on the host, and check its agent's log"),
             Reason::PingOnly => (Protected, "add a ceph://, nfs:// or iscsi:// entry to [compute] storage_server_address, or set storage_paths"),
             Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),
             Reason::FenceLevelUnusable => (Protected, "repair or verify that fence level; the others are used meanwhile"),

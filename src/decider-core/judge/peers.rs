@@ -4,7 +4,7 @@ use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
 /// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
-pub(super) const CONFIRMATIONS: usize = 2;
+pub(crate) const CONFIRMATIONS: usize = 2;
 
 /// The state of the other hosts, as far as it affects the assessment of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

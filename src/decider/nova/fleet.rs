@@ -15,6 +15,7 @@ use super::compute::Nova;
 use super::failure::request_failure;
 use super::placement;
 use super::records::{self, RecordError, ServerFields};
+use super::volumes::Statuses;
 
 /// The page size for listing instances, which is Nova's default maximum.
 const PAGE_SIZE: &str = "1000";
@@ -85,7 +86,16 @@ impl Nova {
             .map_err(request_failure)?;
         let migrations = nova.open_migrations().await?;
         let free = placement::read_free_resources(&nova.client).await;
+        let has_volumes = workloads
+            .iter()
+            .any(|workload| !workload.server.volumes.is_empty());
+        let stuck_volumes = if has_volumes {
+            nova.stuck_volumes().await
+        } else {
+            Ok(Statuses::new())
+        };
         Ok(Cloud {
+            stuck_volumes: stuck_volumes.map_err(|error| error.into_failure().message),
             services,
             unread_marks,
             catalog,

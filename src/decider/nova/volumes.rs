@@ -40,7 +40,35 @@ struct VolumeAttachments {
     statuses: BTreeMap<String, String>,
 }
 
+/// The statuses in which Cinder refuses the attachment for an evacuation, and which may last until a person acts. Cinder
+/// filters by one status at a time.
+const STUCK_STATUSES: [&str; 4] = ["detaching", "maintenance", "error", "error_extending"];
+
 impl Nova {
+    /// Lists the volumes of all projects that have one of the [`STUCK_STATUSES`], up to one page for each.
+    pub(super) async fn stuck_volumes(&self) -> Result<Statuses, CallError> {
+        let cinder = self.cinder(self.client.deadline()).await?;
+        let mut statuses = Statuses::new();
+        for status in STUCK_STATUSES {
+            let query = [("all_tenants", "1"), ("status", status)];
+            let call = Call::get(&["volumes"], &query);
+            let page = cinder.read(&call, self.client.deadline()).await?;
+            let volumes = page
+                .get("volumes")
+                .and_then(Value::as_array)
+                .ok_or_else(|| {
+                    RecordError::Malformed("page", "it has no list of volumes".to_owned())
+                })?;
+            for id in volumes
+                .iter()
+                .filter_map(|volume| volume.get("id")?.as_str())
+            {
+                statuses.insert(id.to_owned(), status.to_owned());
+            }
+        }
+        Ok(statuses)
+    }
+
     /// Reads the attachments that Nova uses, and the status of the volumes.
     pub(super) async fn read_volumes(
         &self,

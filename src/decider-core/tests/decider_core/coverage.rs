@@ -8,10 +8,10 @@ use ha_decider_core::coverage::{
     outcomes, samples,
 };
 use ha_decider_core::{
-    Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
-    Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode, PastFence, Policy,
-    Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, StorageLevel, Stored,
-    Verification,
+    Access, Decider, DeviceProblem, Devices, Excuse, Facts, Gateway, Group, Guest, GuestDevices,
+    GuestState, Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode,
+    PastFence, Policy, Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage,
+    StorageLevel, Stored, Verification,
 };
 use ha_model::UtcTime;
 use serde_json::json;
@@ -73,7 +73,11 @@ fn healthy_host(_: &str) -> Host {
         ceph_monitors: Vec::new(),
         ceph_sources: Vec::new(),
         lost_storage: Vec::new(),
-        gateways: Vec::new(),
+        gateways: vec![Gateway {
+            address: "tcp://storage:80".to_owned(),
+            up_since: Some(now()),
+            ..Gateway::default()
+        }],
         probes: OBSERVERS.map(probe).into(),
         hosting: Hosting {
             nova_storage: vec!["rbd:vms".to_owned()],
@@ -195,6 +199,7 @@ impl Site {
                 commands: Vec::new(),
             },
             cloud: Cloud {
+                stuck_volumes: Ok(BTreeMap::new()),
                 unread_marks: BTreeMap::new(),
                 services: HOSTS.map(service).into(),
                 workloads: per_instance(workload),
@@ -304,11 +309,14 @@ impl Site {
     }
 
     fn probe_storage(&mut self, names: &[&str]) {
-        let probe = |name: &&str| ha_decider_core::Gateway {
+        let probe = |name: &&str| Gateway {
             address: (*name).to_owned(),
+            up_since: Some(now()),
             ..Default::default()
         };
-        self.host("a").gateways = names.iter().map(probe).collect();
+        for name in HOSTS {
+            self.host(name).gateways = names.iter().map(probe).collect();
+        }
     }
 
     fn silence(&mut self, name: &str) {
@@ -487,11 +495,19 @@ const GAPS: &[(Protection, &str, Inject)] = &[
         let id = site.server().id.clone();
         site.stored.fleet.evacuations.insert(id, [(1, now()), (2, now())].into());
     }),
-    (Protected, "agent_silent:", |site| site.silence("a")),
-    (Protected, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
+    (Unverified, "agent_silent:", |site| site.silence("a")),
+    (Unverified, "no_storage_reading:", |site| site.host("a").storage = Storage::Unknown),
     (Protected, "ping_only:", |site| site.probe_storage(&["192.0.2.1", "filer"])),
     (Protected, ":", |site| site.probe_storage(&["192.0.2.1", "nfs://filer:2049"])),
-    (Protected, ":", |site| site.probe_storage(&["path:/mnt/a"])),
+    (Unverified, ":storage_unprobed", |site| site.probe_storage(&["path:/mnt/a"])),
+    (Unverified, ":storage_unprobed", |site| site.probe_storage(&["nfs://filer:2049"])),
+    (Protected, ":", |site| site.probe_storage(&["ceph://mon:3300"])),
+    (Unverified, ":no_witness", |site| site.host("a").gateways[0].address = "ceph://other:3300".into()),
+    (Unverified, ":no_witness", |site| for name in ["b", "c"] { site.host(name).gateways[0].up_since = None; }),
+    (Protected, ":", |site| { site.probe_storage(&["nfs://filer:2049"]); site.input.guests[0].disks = Some(vec!["nfs:filer:/a".into()]); }),
+    (Unverified, ":storage_unprobed", |site| { site.probe_storage(&["nfs://filer:2049"]); site.input.guests[0].disks = Some(vec!["nfs:other:/a".into()]); }),
+    (Unprotected, ":volume_stuck", |site| { site.server().volumes = vec!["v".into()]; site.input.cloud.stuck_volumes = Ok([("v".into(), "detaching".into())].into()); }),
+    (Unverified, ":volumes_unverified", |site| { site.server().volumes = vec!["v".into()]; site.input.cloud.stuck_volumes = Err("503".into()); }),
     (Protected, "unaffected_guests:", |site| site.input.guests[1].disks = Some(vec!["local:vda".into()])),
     (Protected, "unaffected_guests:", |site| {
         site.input.guests.extend(["x", "y"].map(|id| Guest { disks: None, ..guest("a", id.into()) }));
