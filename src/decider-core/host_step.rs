@@ -252,12 +252,15 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
     }
     let is_in_maintenance = turn.case.host.is_in_maintenance();
     let is_evaluated = turn.finding.verdict != Verdict::NotEvaluated;
-    // A crash is recorded even on a troubled host, but its restart waits until the host is healthy. A host in
-    // maintenance takes both steps, since the start itself then decides whether the maintenance delays it.
-    if is_evaluated || is_in_maintenance {
-        crashes::record_new(turn, incident, new_crashes);
+    if !is_evaluated && !is_in_maintenance {
+        return;
     }
-    if turn.finding.verdict == Verdict::Healthy || is_in_maintenance {
+    crashes::record_new(turn, incident, new_crashes);
+    // The start itself decides whether a maintenance or lost storage delays it. A fenced host must be healthy first.
+    let is_unfenced = incident
+        .is_none_or(|incident| incident.phase != Phase::Fencing && incident.fenced_at.is_none());
+    let is_healthy = turn.finding.verdict == Verdict::Healthy;
+    if is_healthy || is_in_maintenance || (turn.case.host.is_alive() && is_unfenced) {
         crashes::advance_restarts(turn, incident);
     }
 }

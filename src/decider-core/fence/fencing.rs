@@ -404,8 +404,11 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         record_first_fence(turn, incident, &by);
     }
     // The fence has stopped the guests that were running, or cut them off from their disks, so each needs a start.
-    for entry in incident.ledger.values_mut() {
-        if entry.goal == Goal::Running {
+    // That includes a guest that has run here again since an earlier fence.
+    for (id, entry) in &mut incident.ledger {
+        let instance = incident.instances.get(id);
+        let has_stayed = instance.is_none_or(|instance| instance.destination.is_none());
+        if entry.goal == Goal::Running || (entry.goal == Goal::Done && has_stayed) {
             entry.set(Goal::Start, now);
         }
     }

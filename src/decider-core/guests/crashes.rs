@@ -42,7 +42,7 @@ fn is_to_start(incident: &Incident, id: &str) -> bool {
     incident.goal(id) == Some(Goal::Start)
 }
 
-/// Advances the restarts of a host that is healthy or in maintenance.
+/// Advances the restarts of the host's crashed guests.
 pub(crate) fn advance_restarts(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     // If the host's own incident has to start one of these guests too, it takes that restart over.
     if let Some(incident) = incident {

@@ -13,12 +13,12 @@ use super::connections::Check;
 use super::instances::Change;
 use super::progress::{NOT_CHECKED, Progress};
 use super::{connections, instances, starting};
-use crate::ledger::RUNNING_PERIOD;
+use crate::ledger::{self, RUNNING_PERIOD};
 use crate::survey::host_instances::{HostInstances, ranks};
-use crate::turn::Turn;
+use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Incident, Instance, InstanceState as State,
-    NeedCode, Phase, Server, Timer, between, name_list, seconds,
+    Mode, NeedCode, Phase, Server, Timer, backoff, between, name_list, seconds,
 };
 
 /// If a guest has run for this long since its start and its host's return, and then stops without a crash, its owner is
@@ -80,6 +80,53 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         overdue.raise_needs(turn, incident.id);
     }
+}
+
+/// Starts the guests that wait on a host which has booted but is not healthy, unless their own storage is lost. Such a
+/// host does not reach `releasing`, where its guests normally start.
+pub(crate) fn start_on_unhealthy_host(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if !incident.has_waiting_guests() || !may_run_guests_while_unhealthy(turn, incident) {
+        return;
+    }
+    let pace = Pace::Urgent(backoff(turn.timer.age(incident.changed_at())));
+    ledger::poll_survey(turn, Some(incident), pace);
+    let Some(host_instances) = turn.fresh_host_instances() else {
+        return;
+    };
+    let is_fenced = incident.fenced_at.is_some();
+    if is_fenced && !host_instances.has_no_old_guest() {
+        return;
+    }
+    let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
+    let mut servers: Vec<&Server> = host_instances.residents().collect();
+    servers.sort_by_key(|server| ranks.get(server.id.as_str()).copied());
+    for server in servers {
+        let entry = incident.ledger.get(&server.id);
+        let Some(mut entry) = entry.filter(|entry| entry.goal == Goal::Start).cloned() else {
+            continue;
+        };
+        reconcile(turn, Some(incident), server, host_instances, &mut entry);
+        // A fence may still follow, and the gates must then count this guest as running.
+        if entry.goal == Goal::Done && !is_fenced {
+            entry.set(Goal::Running, turn.timer.now);
+        }
+        incident.ledger.insert(server.id.clone(), entry);
+    }
+}
+
+/// Whether the host runs a new boot in which nothing but its storage stands in the way of its guests.
+fn may_run_guests_while_unhealthy(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let host = &turn.case.host;
+    let is_up = host.is_alive() && !turn.has_unhandled_reboot() && turn.case.misplaced == 0;
+    let is_fence_undone =
+        incident.fence.is_none() && incident.blocklist.is_none() && incident.levels_off.is_empty();
+    let is_boot_safe = match incident.phase {
+        Phase::Failed => turn.case.mode() != Mode::Observe,
+        Phase::Recovering => turn.has_booted_since_fence(incident) && incident.may_boot(),
+        _ => false,
+    };
+    let is_back = is_up && is_fence_undone && is_boot_safe;
+    is_back && !host.is_healthy()
 }
 
 /// Whether the incident is still working on moving the instance, so that it is too early to start its guest.

@@ -201,13 +201,28 @@ fn host_objection(
     };
     let is_service_up =
         history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
-    let reaches_storage = turn.facts.hosts.get(agent).is_some_and(Host::is_healthy);
+    let guest = host_instances.guest_on_nova_host(server);
+    let host = turn.facts.hosts.get(agent);
+    let can_run_guest =
+        host.is_some_and(|host| host.is_alive() && !is_storage_known_lost(host, guest));
     let may_lack_queue = is_here && incident.is_some_and(|incident| may_lack_queue(turn, incident));
-    if is_service_up && reaches_storage && !may_lack_queue {
+    if is_service_up && can_run_guest && !may_lack_queue {
         None
     } else {
         Some(NOT_UP)
     }
+}
+
+/// A doubtful loss does not count: a start without storage merely fails, and is repeated.
+fn is_storage_known_lost(host: &Host, guest: Option<&Guest>) -> bool {
+    let is_doubtful = matches!(
+        host.storage,
+        Storage::Lost {
+            is_doubtful: true,
+            ..
+        }
+    );
+    host.lacks_storage_of(guest) && !is_doubtful
 }
 
 /// Whether nova-compute has not reported since its queue was deleted, so that a request could be dropped. After a quick

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{connections, evacuating, lost_requests, reserves};
+use crate::guests::{connections, evacuating, lost_requests, reconciler, reserves};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
@@ -113,6 +113,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     run_phases_until_one_waits(turn, incident);
 
     // These matter in several phases.
+    if incident.closed.is_none() {
+        reconciler::start_on_unhealthy_host(turn, incident);
+    }
     reserves::advance(turn, incident);
     queued::advance(turn, incident);
     let is_fenced_and_not_back = incident.fenced_at.is_some() && incident.phase < Phase::Releasing;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::{Gateway, Host, ProbeResult, Storage, Timer, seconds};
+use crate::{Gateway, Guest, Host, ProbeResult, Storage, Timer, seconds};
 use ha_model::UtcTime;
 use ha_model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
@@ -126,6 +126,19 @@ impl Host {
         let are_only_pings_lost = self.lost_storage.is_empty();
         let answers_on_storage = self.probes.iter().any(|probe| probe.answers_on_storage);
         is_doubtful || (are_only_pings_lost && answers_on_storage)
+    }
+
+    /// Whether the host reports a loss of storage that the guest needs. A guest whose disks are not reported is taken to
+    /// need all of it.
+    pub(crate) fn lacks_storage_of(&self, guest: Option<&Guest>) -> bool {
+        let is_lost = matches!(self.storage, Storage::Lost { .. })
+            && self.probe_contradicting_pings().is_none();
+        if !is_lost {
+            return false;
+        }
+        let lost_disks = self.lost_disks();
+        let disks = guest.and_then(|guest| guest.disks.as_ref());
+        disks.is_none_or(|disks| disks.iter().any(|disk| lost_disks.contains(disk)))
     }
 
     /// Returns the failed probes that caused the "lost" verdict.
