@@ -89,6 +89,10 @@ pub(super) fn run(
         .as_ref()
         .is_some_and(|incident| context.is_inherited(state, incident));
 
+    // An alarm becomes the incident that its host gets next, so that the operator follows one incident.
+    let alarm = state.stored.alarms.get(name);
+    let next_id = alarm.map_or(state.stored.fleet.last_incident + 1, |alarm| alarm.id);
+
     // `HostInstances` is a view of the last survey of the host's instances, and of the test of the decider's
     // permissions (`preflight`). It borrows these copies, because the turn may change the originals.
     let preflight = memory.reads.preflight();
@@ -120,7 +124,14 @@ pub(super) fn run(
         outbox: Outbox::new(&mut state.requests, output.listing_interval),
     };
 
-    take_turn(&mut turn, &mut incident, guest_problems, commands, output);
+    take_turn(
+        &mut turn,
+        &mut incident,
+        next_id,
+        guest_problems,
+        commands,
+        output,
+    );
     add_to_report(&turn, incident.as_ref(), &mut output.report);
     output.listing_interval = turn.outbox.listing_interval();
     let is_memory_needed = is_memory_needed(&turn, incident.as_ref());
@@ -177,6 +188,7 @@ fn prepare_case(
 fn take_turn(
     turn: &mut Turn<'_>,
     incident: &mut Option<Incident>,
+    next_id: u64,
     guest_problems: GuestProblems,
     commands: &[&Command],
     output: &mut Output,
@@ -188,14 +200,13 @@ fn take_turn(
 
     // A failure, a reboot or a command may each open an incident. A host has at most one, so they share one new ID.
     let had_incident = incident.is_some();
-    let next_id = turn.fleet.last_incident + 1;
     open_incident_if_needed(turn, incident, next_id);
     for command in commands.iter().filter(|command| !is_explain(command)) {
         let response = apply_command(turn, incident, next_id, command);
         output.responses.push((command.id, response));
     }
     if !had_incident && incident.is_some() {
-        turn.fleet.last_incident = next_id;
+        turn.fleet.last_incident = turn.fleet.last_incident.max(next_id);
     }
     turn.copy_incident_to_case(incident.as_ref());
 

@@ -196,22 +196,11 @@ pub(crate) fn record_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTim
 }
 
 /// Updates the ledger of a host that has come back without being fenced. Its guests have kept running, unless the host
-/// has rebooted or a guest has crashed. Only the entries that still call for a start or a stop are kept.
+/// has rebooted. Only the entries that still call for a start or a stop are kept.
 pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
-    // If crash restarts are enabled, the crashed guests are in the host's own ledger instead of the incident's.
-    let restarts_are_disabled = turn.case.policy.crash_restarts_per_hour == 0;
-    let has_crashed = |id: &str| {
-        turn.host_instances()
-            .and_then(|host_instances| host_instances.own_guest(id))
-            .is_some_and(|guest| guest.has_crashed)
-    };
-    for (id, entry) in &mut incident.ledger {
-        match entry.goal {
-            Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
-            Goal::Running if restarts_are_disabled && has_crashed(id) => {
-                *entry = Entry::crashed(turn.timer.now);
-            }
-            _ => {}
+    for entry in incident.ledger.values_mut() {
+        if entry.goal == Goal::Running && has_rebooted {
+            entry.set(Goal::Start, turn.timer.now);
         }
     }
     // Nothing is started in `observe` mode.

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `coverage` | what a failure of each host would lead to |
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
+//! | `alarm` | the escalation of guests that are down, whatever their host's verdict |
 //! | `incident` | the phases of an incident, its watchdog, and the operator's commands |
 //! | `drain` | emptying a running host |
 //! | `guests` | the loop that starts the guests that should run, and evacuations |
@@ -24,6 +25,7 @@
 #![forbid(unsafe_code)]
 #![warn(clippy::from_iter_instead_of_collect)]
 
+mod alarm;
 pub mod coverage;
 mod data;
 mod drain;

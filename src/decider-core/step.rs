@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::alarm;
 use super::data::actions::{Action, LevelCheck, Outcome, Request};
 use super::data::commands::{Answer, Command, Response};
 use super::data::facts::{Facts, Host};
@@ -41,7 +42,7 @@ const IDLE_LISTING_INTERVAL: Duration = seconds(30);
 /// How soon a failed listing is repeated.
 const LISTING_RETRY: Duration = seconds(5);
 
-/// The interval between listings of crashed guests, if crash restarts are enabled.
+/// The interval between listings of crashed guests.
 const CRASH_LISTING_INTERVAL: Duration = seconds(2);
 
 /// Maximum number of hosts whose fence devices are checked concurrently; the others wait.
@@ -101,8 +102,10 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         timer,
         &mut output,
     );
+    alarm::inspection::advance(policy, &mut state, facts, &to_process.hosts, timer);
+    alarm::record::update(&mut state, facts, timer, &mut output.report);
     // The reads for the whole fleet come last, because the turns determine how soon some of them are due.
-    read_fleet(policy, &mut state, facts, timer, output.listing_interval);
+    read_fleet(&mut state, facts, timer, output.listing_interval);
 
     let mut report = output.report;
     if state.stored.fleet != fleet_before {
@@ -135,7 +138,11 @@ fn apply_evidence_and_replies(
             request.action,
             Action::ListServices | Action::FindQueues { .. }
         );
-        record_reply(policy, state, facts, request, finished, report);
+        if alarm::inspection::has_sent(state, &request) {
+            alarm::inspection::record_reply(state, facts, &request, &finished, timer);
+        } else {
+            record_reply(policy, state, facts, request, finished, report);
+        }
     }
     if may_have_due_queues {
         brokers::search_due_hosts(state, facts, timer);
@@ -164,7 +171,7 @@ fn run_turns(
     timer: Timer,
     output: &mut Output,
 ) {
-    let mut agenda = build_agenda(policy, state, facts, &to_process.hosts, timer.now, output);
+    let mut agenda = build_agenda(policy, state, facts, &to_process.hosts, timer, output);
     // These hosts are on the agenda now.
     state.hosts_with_work.clear();
     limit_agenda_to_one_batch(state, &mut agenda, &mut output.report);
@@ -190,15 +197,9 @@ fn run_turns(
 }
 
 /// Sends the reads for the whole fleet that are due.
-fn read_fleet(
-    policy: &Policy,
-    state: &mut State,
-    facts: &Facts,
-    timer: Timer,
-    listing_interval: Duration,
-) {
+fn read_fleet(state: &mut State, facts: &Facts, timer: Timer, listing_interval: Duration) {
     list_services(state, facts, timer, listing_interval);
-    list_crashes(policy, state, facts, timer);
+    list_crashes(state, facts, timer);
     if let Some(search) = state.duplicates.due_search(timer) {
         state
             .requests
@@ -253,6 +254,7 @@ fn record_reply(
             state.crashes = crashes.cloned().unwrap_or_default();
             state.crashes_listed_at = Some(at);
         }
+        Action::ListGuestTrouble => alarm::inspection::record_listing(state, finished),
         Action::ListDuplicates { known } => {
             let duplicates = finished.try_map(Outcome::try_as_duplicates_ref).result;
             let is_full_search = known.is_none();
@@ -375,10 +377,10 @@ fn event_for_request(request: &Request, at: UtcTime, kind: EventKind, message: S
 /// Lists the hosts that need attention in this step. Answers the commands that are refused or concern no host.
 fn build_agenda<'a>(
     policy: &Policy,
-    state: &State,
+    state: &mut State,
     facts: &'a Facts,
     to_process: &[(&String, &Host)],
-    now: UtcTime,
+    timer: Timer,
     output: &mut Output,
 ) -> Agenda<'a> {
     let names: BTreeSet<&String> = to_process
@@ -399,7 +401,11 @@ fn build_agenda<'a>(
         .map(|name| (name.clone(), Vec::new()))
         .collect();
     for command in &facts.commands {
-        match orders::resolve_hosts(&command.order, policy, facts, &state.stored, now) {
+        if let Some(response) = alarm::record::answer(state, command, timer, &mut output.report) {
+            output.responses.push((command.id, response));
+            continue;
+        }
+        match orders::resolve_hosts(&command.order, policy, facts, &state.stored, timer.now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
             // A command that concerns no host is executed by the daemon.
             Ok(hosts) if hosts.is_empty() => {
@@ -487,10 +493,9 @@ fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Durat
     }
 }
 
-/// Requests the list of crashed guests when it is due. Drops that list if crash restarts are disabled, or the decider
-/// has no Nova credentials.
-fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer) {
-    if policy.crash_restarts_per_hour == 0 || !facts.decider.has_nova {
+/// Requests the list of crashed guests when it is due. Drops that list if the decider has no Nova credentials.
+fn list_crashes(state: &mut State, facts: &Facts, timer: Timer) {
+    if !facts.decider.has_nova {
         state.crashes.clear();
         state.crashes_listed_at = None;
     } else if timer.is_due(state.crashes_listed_at, CRASH_LISTING_INTERVAL) {

@@ -291,7 +291,8 @@ fn host_facts(world: &World, host: &str, service: &ComputeService) -> Vec<String
     if let Some(reason) = &service.disabled {
         facts.push(format!("{host} reason {reason}"));
     }
-    match world.database.stored.incidents.get(host) {
+    let stored = &world.database.stored;
+    match stored.incidents.get(host).or(stored.alarms.get(host)) {
         Some(incident) => {
             facts.push(format!("{host} incident {}", incident.state()));
             for need in &incident.needs {

@@ -136,7 +136,7 @@ pub fn assess(input: &Input) -> Coverage {
 pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
     let open: BTreeMap<&String, &Incident> = open
         .iter()
-        .filter(|incident| !incident.is_draining())
+        .filter(|incident| !incident.is_draining() && !incident.is_alarm())
         .map(|incident| (&incident.host, incident))
         .collect();
     for row in rows.iter_mut() {

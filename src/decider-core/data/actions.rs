@@ -96,6 +96,9 @@ pub enum Action {
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
+    /// Lists the hosts on which a guest has crashed or has I/O errors, or has stopped or vanished within
+    /// [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX): [`Outcome::GuestTrouble`].
+    ListGuestTrouble,
     /// Lists the instances that several agents currently report as running: [`Outcome::Duplicates`].
     ListDuplicates {
         /// If present, the search may be limited to these instances and those whose guest has just started.
@@ -201,6 +204,7 @@ impl Action {
                 | Action::ListSessions { .. }
                 | Action::AwaitKdump
                 | Action::ListCrashes
+                | Action::ListGuestTrouble
                 | Action::ListDuplicates { .. }
                 | Action::CheckRights { .. }
                 | Action::MeasureRoom
@@ -255,6 +259,8 @@ pub enum Outcome {
     /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
+    /// By host, the time of the latest such trouble. For I/O errors, that is the present.
+    GuestTrouble(BTreeMap<String, UtcTime>),
     Duplicates(Duplicates),
     Preflight(Preflight),
     /// The free resources by provider name.

@@ -104,6 +104,9 @@ pub struct Host {
     /// filled only if a probe of a service or path detected the loss, and is empty if only pings did.
     #[serde(default)]
     pub lost_storage: Vec<String>,
+    /// Whether `storage` is unknown because the probes fail although the host's established connections work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub do_only_probes_fail: bool,
     pub gateways: Vec<Gateway>,
     /// One entry for each other host that probes this one, or has done so.
     pub probes: Vec<Probe>,

@@ -29,8 +29,11 @@ pub(crate) const RETRIES_MAX: u32 = 3;
 pub struct Stored {
     pub fleet: FleetRecord,
     pub hosts: BTreeMap<String, HostRecord>,
-    /// The open incidents by host.
+    /// The open incidents by host, except for alarms.
     pub incidents: BTreeMap<String, Incident>,
+    /// The open [alarms](Incident::is_alarm) by host.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alarms: BTreeMap<String, Incident>,
 }
 
 /// A changed record, to be committed before the step's actions run.
@@ -49,12 +52,30 @@ impl Stored {
             Write::Host(host, record) => {
                 self.hosts.insert(host, *record);
             }
-            Write::Incident(incident) if incident.closed.is_some() => {
-                self.incidents.remove(&incident.host);
-            }
-            Write::Incident(incident) => {
-                self.incidents.insert(incident.host.clone(), *incident);
-            }
+            Write::Incident(incident) => self.apply_incident(*incident),
+        }
+    }
+
+    /// All open incidents, including alarms.
+    pub fn open_incidents(&self) -> impl Iterator<Item = &Incident> {
+        self.incidents.values().chain(self.alarms.values())
+    }
+
+    fn apply_incident(&mut self, incident: Incident) {
+        // An alarm becomes the incident that its host gets next.
+        let alarm = self.alarms.get(&incident.host);
+        if alarm.is_some_and(|alarm| alarm.id == incident.id) {
+            self.alarms.remove(&incident.host);
+        }
+        let open = if incident.is_alarm() {
+            &mut self.alarms
+        } else {
+            &mut self.incidents
+        };
+        if incident.closed.is_some() {
+            open.remove(&incident.host);
+        } else {
+            open.insert(incident.host.clone(), incident);
         }
     }
 }
@@ -232,9 +253,9 @@ pub struct Entry {
     /// Whether the guest has reached [`Goal::Done`] although its ports or volumes were not checked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unchecked: bool,
-    /// Whether an operator has been told that the crashed guest stays down for now.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_reported: bool,
+    /// What keeps a crashed guest from being restarted. Its alarm quotes this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 impl Entry {
@@ -512,6 +533,11 @@ impl Incident {
         self.instances
             .get(id)
             .is_some_and(|instance| instance.destination.is_some())
+    }
+
+    /// Whether the incident only reports guests that are down. A host can have such an alarm beside another incident.
+    pub fn is_alarm(&self) -> bool {
+        self.verdict == Verdict::GuestsDown
     }
 
     /// Whether the incident is a drain and not a failure. Unlike `is_draining`, this still holds while it is undone.

@@ -27,6 +27,8 @@ codes! {
         Drain = "drain",
         /// The host reaches its storage, but lacks a path to it. The verdict table never returns this.
         Degraded = "degraded",
+        /// The incident is an alarm. The verdict table never returns this.
+        GuestsDown = "guests_down",
     }
 
     /// What should become of a guest.

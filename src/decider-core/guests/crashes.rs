@@ -2,13 +2,13 @@
 //!
 //! A crash opens no incident, because a tenant could then keep one open. The guest instead gets an entry in the host's
 //! ledger. The entry ends only when the guest runs, or its owner or an operator has ruled a restart out. Anything else only
-//! delays the restart, and is journalled once.
+//! delays the restart, and the guest's alarm reports that.
 
 use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::progress::{NOT_CHECKED, Progress};
+use super::progress::{BLOCKED_MAX, Progress};
 use super::reconciler;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
@@ -30,10 +30,6 @@ pub(crate) fn record_new(turn: &mut Turn<'_>, incident: Option<&Incident>, crash
         record
             .ledger
             .insert(id.clone(), Entry::crashed(turn.timer.now));
-        if incident.is_none() && !turn.case.host.is_healthy() {
-            let message = format!("{id} crashed and stays down until its host is healthy");
-            turn.journal(EventKind::Crash, message);
-        }
     }
 }
 
@@ -73,7 +69,7 @@ fn time_since_last_change(turn: &Turn<'_>) -> Duration {
     ages.min().unwrap_or_default()
 }
 
-/// Takes one step towards restarting a guest, and journals the outcome or a long delay. Returns whether the guest runs
+/// Takes one step towards restarting a guest, and journals the outcome. Returns whether the guest runs
 /// again or will not be restarted.
 fn advance_restart(turn: &mut Turn<'_>, id: &String, entry: &mut Entry) -> bool {
     let survey = survey_since(turn, id, entry.since);
@@ -88,24 +84,29 @@ fn advance_restart(turn: &mut Turn<'_>, id: &String, entry: &mut Entry) -> bool 
         }
     };
 
-    let is_finished = matches!(progress, Progress::Reached | Progress::Declined(_));
-    let is_newly_overdue = !entry.is_reported && is_overdue(turn, entry, &progress);
-    if is_finished || is_newly_overdue {
-        let label = server.map_or(id.clone(), Server::label);
-        let outcome = describe_outcome(progress, entry);
-        turn.journal(EventKind::Crash, format!("{label} crashed and {outcome}"));
-        entry.is_reported = true;
-    }
-    is_finished
-}
-
-/// Whether the guest has waited for too long. The time limit starts again when the host becomes healthy.
-fn is_overdue(turn: &Turn<'_>, entry: &Entry, progress: &Progress) -> bool {
-    let waiting_since = match turn.memory.observed.healthy_since() {
-        Some(healthy_since) => healthy_since.max(entry.since),
-        None => entry.since,
+    let label = server.map_or(id.clone(), Server::label);
+    let outcome = match progress {
+        Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
+        Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
+        Progress::Declined(why) => format!("is not restarted: {why}"),
+        Progress::Stuck(why) | Progress::Blocked(why) => {
+            entry.obstacle = Some(why);
+            return false;
+        }
+        Progress::Disconnected(why) => {
+            // The guest may be running without its ports or volumes, which no alarm shows.
+            let is_overdue = turn.timer.observed_for(entry.since) >= BLOCKED_MAX;
+            if is_overdue && entry.obstacle.as_ref() != Some(&why) {
+                let message = format!("{label} crashed and does not run again as it should: {why}");
+                turn.journal(EventKind::Crash, message);
+                entry.obstacle = Some(why);
+            }
+            return false;
+        }
+        Progress::Waiting(_) | Progress::Checking => return false,
     };
-    turn.timer.observed_for(waiting_since) >= progress.time_limit()
+    turn.journal(EventKind::Crash, format!("{label} crashed and {outcome}"));
+    true
 }
 
 /// Returns the latest survey if it is recent, has read the instance by its ID, and was requested no earlier than
@@ -119,18 +120,5 @@ fn survey_since<'a>(turn: &Turn<'a>, id: &String, since: UtcTime) -> Option<Host
         turn.fresh_host_instances()
     } else {
         None
-    }
-}
-
-/// Completes the journal's sentence "NAME crashed and …".
-fn describe_outcome(progress: Progress, entry: &Entry) -> String {
-    match progress {
-        Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
-        Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
-        Progress::Declined(why) => format!("is not restarted: {why}"),
-        Progress::Stuck(why) | Progress::Blocked(why) => format!("is not restarted yet: {why}"),
-        Progress::Waiting(why) => format!("does not run again yet: {why}"),
-        Progress::Checking => format!("does not run again yet: {NOT_CHECKED}"),
-        Progress::Disconnected(why) => format!("does not run again as it should: {why}"),
     }
 }

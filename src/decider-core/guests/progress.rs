@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::seconds;
 
 /// How long a guest may be blocked before an operator is notified.
-const BLOCKED_MAX: Duration = seconds(120);
+pub(super) const BLOCKED_MAX: Duration = seconds(120);
 
 /// How long a guest may take to run before an operator is notified.
 const WAIT_MAX: Duration = seconds(300);

@@ -22,19 +22,7 @@ impl Turn<'_> {
 
     /// Whether the host must be fenced, or has been in trouble for so long that an operator must be notified.
     pub(crate) fn needs_incident(&self) -> bool {
-        self.must_be_fenced() || self.is_missing() || self.has_lost_its_agent()
-    }
-
-    /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
-    /// agent can tell which guests to start.
-    pub(crate) fn has_lost_its_agent(&self) -> bool {
-        let Some((Verdict::AgentDown, since)) = self.memory.observed.verdict_since() else {
-            return false;
-        };
-        let is_back_from_reboot =
-            self.memory.observed.may_have_rebooted() && self.case.host.answers_pings();
-        let is_agent_overdue = self.timer.has_passed(since, UNFENCED_MAX);
-        is_back_from_reboot && is_agent_overdue && self.is_worth_escalating()
+        self.must_be_fenced() || self.is_missing()
     }
 
     /// Whether the host has long been unreachable or hung, but the evidence is insufficient for a verdict.

@@ -109,12 +109,6 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     if !is_unfenced || !turn.outbox.needs().is_empty() {
         return;
     }
-    if incident.phase == Phase::Failed && turn.has_lost_its_agent() {
-        let message =
-            "the host is back, but its agent is not, so its guests may be down; start the agent";
-        turn.raise_need(NeedCode::NotFenced, message);
-        return;
-    }
     // A host without a failure verdict still counts as down if it does not respond. Missing evidence does not show that
     // it has recovered, and the decider may even have powered it off.
     let is_down =

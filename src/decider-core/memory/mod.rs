@@ -20,3 +20,4 @@ pub(super) mod stopwatch;
 pub(super) mod storage_loss;
 pub(super) mod targets;
 pub(super) mod waits;
+pub(super) mod watch;

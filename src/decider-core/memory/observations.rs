@@ -10,10 +10,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::storage_loss::has_lost_storage;
-use crate::{
-    Excuse, Failure, Heartbeat, Host, Incident, Power, ProbeResult, Storage, Timer, Verdict,
-    seconds,
-};
+use crate::{Failure, Heartbeat, Host, Incident, Power, Storage, Timer, Verdict, seconds};
 
 /// How long the decider keeps reading a host's instances from Nova after its service is up again or its excuse has
 /// ended. An administrator may have evacuated the host meanwhile.
@@ -29,8 +26,6 @@ pub(crate) struct Observations {
     /// The start of an outage that another host shared for the whole grace period. It counts as shared from then on,
     /// whatever becomes of that host.
     shared_outage_start: Option<UtcTime>,
-    /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
-    may_have_rebooted: bool,
     /// When the host's Nova service was last down, or the host last had an excuse; None after `SERVICE_DOWN_SLACK`.
     service_down_at: Option<UtcTime>,
     /// Whether the latest reading of Nova's instances showed none on this host.
@@ -64,10 +59,6 @@ impl Observations {
 
     pub(crate) fn shared_outage_start(&self) -> Option<UtcTime> {
         self.shared_outage_start
-    }
-
-    pub(crate) fn may_have_rebooted(&self) -> bool {
-        self.may_have_rebooted
     }
 
     pub(crate) fn service_down_at(&self) -> Option<UtcTime> {
@@ -106,11 +97,6 @@ impl Observations {
         self.verdict.map(|(verdict, _)| verdict)
     }
 
-    /// The latest verdict and the time at which it was first reached.
-    pub(crate) fn verdict_since(&self) -> Option<(Verdict, UtcTime)> {
-        self.verdict
-    }
-
     /// Records this step's evidence that the host is running.
     pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
         if host.answers_pings() {
@@ -118,16 +104,6 @@ impl Observations {
         }
         if self.boot_id.is_none() {
             self.boot_id.clone_from(&host.boot_id);
-        }
-        let has_failed_probe = host
-            .probes
-            .iter()
-            .any(|probe| matches!(probe.result, ProbeResult::Down { .. }));
-        let is_unreachable = has_failed_probe && !host.answers_pings();
-        if host.is_alive() {
-            self.may_have_rebooted = false;
-        } else if is_unreachable || host.excuse == Some(Excuse::Reboot) {
-            self.may_have_rebooted = true;
         }
     }
 

@@ -11,6 +11,7 @@ use super::host_memory::HostMemory;
 use super::requests::Requests;
 use super::services::Services;
 use super::sessions::SessionHistory;
+use super::watch::Watch;
 use crate::{Crash, Stored};
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
@@ -39,6 +40,8 @@ pub struct State {
     /// The latest list of crashed guests; empty if that listing failed.
     pub(crate) crashes: Vec<Crash>,
     pub(crate) crashes_listed_at: Option<UtcTime>,
+    /// The search for guests that are down.
+    pub(crate) watch: Watch,
     /// The search for guests that run on two hosts.
     pub(crate) duplicates: DuplicateSearch,
     /// The sessions of each Ceph cluster on which an unfenced host is down.

@@ -217,7 +217,7 @@ impl<'a> Episode<'a> {
     /// A cloud that is still damaged at the deadline is acceptable only if an alert is open.
     fn judge_unfinished_repair(&self, tally: &mut Tally) {
         self.judge_guests(tally);
-        let mut incidents = self.world.database.stored.incidents.values();
+        let mut incidents = self.world.database.stored.open_incidents();
         let has_open_alert = incidents.any(|incident| !incident.needs.is_empty());
         if has_open_alert {
             tally.left_with_operator += 1;

@@ -177,10 +177,9 @@ impl Oracle {
 
     /// Whether an operator knows that the instance needs attention.
     pub(super) fn is_known_to_operator(&self, world: &World, trace: &Trace, id: &str) -> bool {
-        let instance = &world.cloud.nova.instances[id];
         let mut log = trace.log.iter();
         self.has_open_alert(world, id)
-            || has_storage_outage_alert(world, trace, instance.host())
+            || has_alarm(world, id)
             || log.any(|(_, line)| reports_giving_up(line, id))
             || self.was_on_a_host_taken_over(world, trace, id)
     }
@@ -204,11 +203,9 @@ impl Oracle {
     }
 }
 
-/// Whether the host lacks its storage, and the decider has blamed that on the storage itself. That verdict opens no
-/// incident, but has an alert of its own.
-fn has_storage_outage_alert(world: &World, trace: &Trace, host: &str) -> bool {
-    world.cloud.machines[host].faults.has(HostFault::StorageCut)
-        && trace.has(&format!("{host} verdict shared_storage_outage"))
+fn has_alarm(world: &World, id: &str) -> bool {
+    let mut alarms = world.database.stored.alarms.values();
+    alarms.any(|alarm| alarm.ledger.contains_key(id))
 }
 
 /// Whether a decider works now, and would learn at once of a guest's crash on this host.

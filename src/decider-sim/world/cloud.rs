@@ -170,6 +170,9 @@ impl Cloud {
                 succeeded(Outcome::Kdump(has_notice))
             }
             Action::ListCrashes => succeeded(Outcome::Crashes(self.recent_crashes())),
+            Action::ListGuestTrouble => {
+                succeeded(Outcome::GuestTrouble(self.collector.guest_trouble(now)))
+            }
             Action::ListDuplicates { .. } => {
                 succeeded(Outcome::Duplicates(self.collector.duplicates()))
             }

@@ -108,6 +108,8 @@ faults! {
         GatewayFiltersPings = "gateway-filters-pings",
         /// The agent reports the state of its storage as unknown.
         StorageUnmeasured = "storage-unmeasured",
+        /// The host cannot open new connections, so its probes fail while its guests keep their storage.
+        NoNewConnections = "no-new-connections",
         /// The agent has no key of its own.
         SharedSecret = "shared-secret",
         /// A firewall drops the observers' pings, and the collector has not noticed that.

@@ -422,7 +422,13 @@ impl World {
         }
         for write in report.writes {
             if let Write::Incident(incident) = &write {
-                trace.incident(now, database.stored.incidents.get(&incident.host), incident);
+                let old = database
+                    .stored
+                    .open_incidents()
+                    .find(|old| old.id == incident.id);
+                // An alarm that becomes another incident counts as that one's opening.
+                let old = old.filter(|old| old.is_alarm() == incident.is_alarm());
+                trace.incident(now, old, incident);
             }
             database.stored.apply(write);
         }

@@ -185,6 +185,7 @@ impl Trace {
             // These actions only read, and are not recorded.
             Action::ListServices
             | Action::ListCrashes
+            | Action::ListGuestTrouble
             | Action::ListDuplicates { .. }
             | Action::ListGuests
             | Action::FindQueued { .. }

@@ -189,6 +189,10 @@ impl Executor {
                 .query_with_timeout(evidence::crashes(&self.database))
                 .await
                 .map(Outcome::Crashes),
+            Action::ListGuestTrouble => self
+                .query_with_timeout(evidence::guest_trouble(&self.database))
+                .await
+                .map(Outcome::GuestTrouble),
             Action::ListDuplicates { known } => {
                 let search =
                     self.query_with_timeout(evidence::duplicates(&self.database, known.as_deref()));

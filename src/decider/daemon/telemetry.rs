@@ -121,14 +121,18 @@ fn set_verdict_metrics(report: &Report, compute_hosts: usize) {
 
 /// Exports the open incidents by state, by host, and by the reason why they need an operator.
 fn set_incident_metrics(policy: &Policy, stored: &Stored) {
-    let incidents = || stored.incidents.values();
+    let incidents = || stored.open_incidents();
     for state in incident_states() {
         let in_state = incidents().filter(|incident| incident.state() == state);
         INCIDENTS.set(&[state], in_state.count());
     }
 
     HOST_INCIDENT.clear();
-    for incident in incidents().filter(|incident| !incident.is_draining()) {
+    for incident in stored
+        .incidents
+        .values()
+        .filter(|incident| !incident.is_draining())
+    {
         let mode = policy.mode_of(&incident.cluster);
         HOST_INCIDENT.set(&[&incident.host, mode.as_str()], incident.id);
     }

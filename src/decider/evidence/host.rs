@@ -112,6 +112,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         ceph_sources: machine.map_or(Vec::new(), |machine| machine.ceph_sources.clone()),
         storage: rows.storage(),
         lost_storage: rows.lost_storage(),
+        do_only_probes_fail: rows.do_only_probes_fail(),
         gateways: rows.gateways().filter_map(gateway_from_status).collect(),
         probes: rows.probes(topology),
         hosting: Hosting {
@@ -342,6 +343,20 @@ impl HostRows {
             },
             _ => Storage::Unknown,
         }
+    }
+
+    fn do_only_probes_fail(&self) -> bool {
+        let is_that_failure = |reading: &Reading| {
+            let Metadata {
+                pollster, reason, ..
+            } = &reading.metadata;
+            let is_valid_failure =
+                reading.meter == meters::POLLSTER_FAILED.name && reading.reason.is_none();
+            is_valid_failure
+                && pollster.as_deref() == Some(&meters::STORAGE_CONNECTIVITY.name)
+                && reason.as_deref() == Some("only_probes_fail")
+        };
+        self.storage() == Storage::Unknown && self.own.iter().any(is_that_failure)
     }
 
     /// Returns the storage that the host reports as lost.

@@ -32,6 +32,7 @@ mod guests;
 mod host;
 mod late;
 mod rows;
+mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +53,7 @@ pub use self::duplicates::duplicates;
 pub use self::guests::{complete_polls, guest_list, guests};
 pub use self::host::Topology;
 use self::late::LateHosts;
+pub use self::trouble::guest_trouble;
 
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
 /// tags or an expired reading.

@@ -38,7 +38,7 @@ const COLUMNS: &str =
 /// The readings that the hosts report about themselves.
 const OWN_READINGS: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
      ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'instance.round', 'storage_connectivity', \
-     'storage_gateway.status')";
+     'storage_gateway.status', 'pollster.failed')";
 
 /// The overall result of each observer's pings of the hosts. An empty object replaces the unused metadata.
 const HOST_PROBES: &str =
@@ -147,6 +147,11 @@ pub(super) struct Metadata {
     pub(super) prevents_autostart: bool,
     #[serde(deserialize_with = "or_default")]
     pub(super) requires_mount: bool,
+    /// What has failed and why, in a reading of `pollster.failed`.
+    #[serde(deserialize_with = "or_default")]
+    pub(super) pollster: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) reason: Option<String>,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]
     pub(super) user_metadata: BTreeMap<String, String>,

@@ -81,7 +81,7 @@ impl Journal {
 }
 
 /// Loads the open incidents into `stored`, and writes back those that had to be converted. Fails if a host has two
-/// of them.
+/// alarms, or two other incidents.
 async fn add_open_incidents(
     session: &mut DbSession,
     stored: &mut Stored,
@@ -90,7 +90,12 @@ async fn add_open_incidents(
     let operation = "failed to load the open incidents";
     let mut conversions = Vec::new();
     for parsed in fetch_incidents(session, operation, text, vec![]).await? {
-        if let Some(other) = stored.incidents.get(&parsed.incident.host) {
+        let open = if parsed.incident.is_alarm() {
+            &stored.alarms
+        } else {
+            &stored.incidents
+        };
+        if let Some(other) = open.get(&parsed.incident.host) {
             let subject = format!("incident {}: its host has another open one", other.id);
             let table = INCIDENTS.name;
             return Err(StoreError::Damaged { table, subject }.into());

@@ -188,6 +188,9 @@ impl Event {
         let about_host = |what: &str| format!("Incident {id}: {host} {what} ({mode} mode)");
         match self.kind {
             Kind::Opened => about_host(self.opening_reason()),
+            Kind::NeedsOperator if self.verdict == Some(Verdict::GuestsDown) => {
+                about_host("has guests that are down")
+            }
             Kind::NeedsOperator => about_host("needs an operator"),
             Kind::Evacuated => about_host("has been evacuated"),
             Kind::Drained => about_host("has been drained"),

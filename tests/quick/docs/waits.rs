@@ -88,6 +88,7 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
     ]),
     ("Escalation of", &[
         ("an OpenStack outage that holds up a fence", Fixed(&["incident/failed::OPENSTACK_WAIT", "incident/justification::NOVA_WAIT"])),
+        ("a guest that is down, outside a failover", Fixed(&["alarm/record::DOWN_MAX"])),
         ("a retry that the start guard holds up", Fixed(&["guests/instance_needs::RETRY_WAIT_MAX"])),
         ("a blocked guest or drain, a host that its autostart or an unread queue keeps off, or a change that Nova refuses", Fixed(&[
             "guests/instance_needs::BLOCKED_MAX", "guests/progress::BLOCKED_MAX", "drain/draining::STALLED_AFTER",

@@ -19,7 +19,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost alarm);
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scenarios")
@@ -98,7 +98,11 @@ fn scenarios_cover_every_verdict_row_gate_and_state() {
         .collect();
     let mut wanted: Vec<String> = (1..=10).map(|row| format!("row {row}")).collect();
     wanted.extend(Verdict::ALL.map(|verdict| match verdict {
-        Verdict::Drill | Verdict::Drain | Verdict::Degraded | Verdict::Rebooted => {
+        Verdict::Drill
+        | Verdict::Drain
+        | Verdict::Degraded
+        | Verdict::Rebooted
+        | Verdict::GuestsDown => {
             format!("opened {verdict}")
         }
         _ => format!("verdict {verdict}"),

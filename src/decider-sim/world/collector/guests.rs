@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::{Guest, GuestDevices, GuestState, INTERRUPTION_AGE_MAX, SHUTDOWN_SLACK};
+use ha_decider_core::{
+    CRASH_AGE_MAX, Guest, GuestDevices, GuestState, INTERRUPTION_AGE_MAX, SHUTDOWN_SLACK,
+};
 use ha_model::UtcTime;
 
 use crate::world::faults::HostFault;
@@ -38,6 +40,8 @@ pub(super) struct GuestReports {
     changed_at: BTreeMap<String, Seconds>,
     /// When each guest was last reported as active before its latest stop.
     ran_until: BTreeMap<String, UtcTime>,
+    /// When a guest was last reported as stopped, or the list last shrank.
+    lost_guest_at: Option<Seconds>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -58,6 +62,7 @@ impl GuestReports {
             idle_since: None,
             changed_at: BTreeMap::new(),
             ran_until: BTreeMap::new(),
+            lost_guest_at: None,
         }
     }
 
@@ -92,6 +97,7 @@ impl GuestReports {
         // Comparing first saves an allocation for each host in each second.
         if !self.crashed.iter().eq(hypervisor.crashed.keys()) {
             self.crashed = hypervisor.crashed.keys().cloned().collect();
+            self.lost_guest_at = Some(now);
         }
     }
 
@@ -122,8 +128,14 @@ impl GuestReports {
                 Some(previous) if !have_states_expired => since = previous.since,
                 _ => {}
             }
+            if state == GuestState::Stopped && since == clock {
+                self.lost_guest_at = Some(now);
+            }
             self.states
                 .insert(id.clone(), ReportedState { state, since });
+        }
+        if self.states.len() < previous_states.len() {
+            self.lost_guest_at = Some(now);
         }
     }
 
@@ -160,6 +172,17 @@ impl GuestReports {
         }
         self.interrupted
             .retain(|id| hypervisor.guests.get(id) == Some(&GuestState::Stopped));
+    }
+
+    /// The time of the latest I/O error, or of a crash or a recent loss of a guest.
+    pub(super) fn troubled_at(&self, now: Seconds) -> Option<Seconds> {
+        let mut states = self.states.values();
+        if self.are_current && states.any(|stored| stored.state == GuestState::IoError) {
+            return Some(now);
+        }
+        let has_crash = !self.crashed.is_empty();
+        self.lost_guest_at
+            .filter(|at| has_crash || now - at <= seconds(CRASH_AGE_MAX))
     }
 
     /// The IDs of the instances whose guests were last reported as running.

@@ -138,6 +138,17 @@ impl Collector {
         self.guests(no_host, &[instance])
     }
 
+    /// The time of each host's latest trouble with a guest.
+    pub(crate) fn guest_trouble(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
+        let mut trouble = BTreeMap::new();
+        for (host, record) in &self.hosts {
+            if let Some(at) = record.guests.troubled_at(now) {
+                trouble.insert(host.clone(), utc(at + self.clock_offset));
+            }
+        }
+        trouble
+    }
+
     /// The instances that are reported as running on more than one host, with those hosts.
     pub(crate) fn duplicates(&self) -> Duplicates {
         let mut running = Vec::new();
@@ -235,6 +246,7 @@ impl Record {
                 nfs_mounts: Vec::new(),
                 safeguards: machine.safeguards(),
                 uses_shared_secret: false,
+                do_only_probes_fail: false,
                 late_since: None,
             },
         }
@@ -300,6 +312,7 @@ impl Record {
         self.guests.are_current = false;
         self.evidence.storage = Storage::Unknown;
         self.evidence.lost_storage.clear();
+        self.evidence.do_only_probes_fail = false;
         for gateway in &mut self.evidence.gateways {
             gateway.up_since = None;
             gateway.is_lost = false;
@@ -359,7 +372,11 @@ impl Record {
         let is_cut = !inputs.is_storage_up || machine.faults.has(HostFault::StorageCut);
         let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();
         let before = self.evidence.storage;
-        let storage = if machine.faults.has(HostFault::StorageUnmeasured) {
+        self.evidence.do_only_probes_fail = machine.faults.has(HostFault::NoNewConnections);
+        let storage = if machine
+            .faults
+            .has_any(&[HostFault::StorageUnmeasured, HostFault::NoNewConnections])
+        {
             Storage::Unknown
         } else if is_lost {
             lost_verdict(before, is_doubtful, inputs.clock)

@@ -101,12 +101,12 @@ impl ParsedIncident {
         if self.has_set_maintenance {
             let record = stored.hosts.entry(host.clone()).or_default();
             record.has_maintenance = true;
-            writes.push(Write::Host(host.clone(), Box::new(record.clone())));
+            writes.push(Write::Host(host, Box::new(record.clone())));
         }
         if self.is_converted || self.has_set_maintenance {
             writes.push(Write::Incident(Box::new(self.incident.clone())));
         }
-        stored.incidents.insert(host, self.incident);
+        stored.apply(Write::Incident(Box::new(self.incident)));
         writes
     }
 }
