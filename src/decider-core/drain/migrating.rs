@@ -113,19 +113,22 @@ fn check_occupancy(
     }
 }
 
-/// Completes a cold migration that was in progress when the drain ended or was interrupted. Nova holds such an instance
-/// in the state `resized` until someone confirms the migration, and its owner cannot start it meanwhile. Returns
-/// whether one is still in progress.
-pub(crate) fn finish_cold_migration(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let is_cold_in_flight = |instance: &Instance| instance.is_cold && instance.is_in_flight();
-    if !incident.any_instance(is_cold_in_flight) {
+/// Follows a migration that was in progress when the drain ended or was interrupted. Returns whether one still is.
+///
+/// Nova holds a cold-migrated instance in the state `resized` until someone confirms the migration, and its owner cannot
+/// start it meanwhile. A live migration can leave its guest without a network, whether it completes or never ends.
+pub(crate) fn finish_migration(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let is_drain = incident.drain.is_some();
+    let is_migrating =
+        |instance: &Instance| instance.is_in_flight() && (is_drain || instance.is_cold);
+    if !incident.any_instance(is_migrating) {
         return false;
     }
     evacuating::apply_answers(turn, incident);
     if let Some(host_instances) = turn.fresh_host_instances() {
         update_and_confirm_migrations(turn, incident, host_instances);
     }
-    incident.any_instance(is_cold_in_flight)
+    incident.any_instance(is_migrating)
 }
 
 /// Whether a migration to the host may be in progress. Nova leaves some migration records open forever, so an open

@@ -30,8 +30,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
         return;
     }
     turn.memory.release.on_restored(turn.timer.now);
-    // A drain that has ended may have left a cold migration to finish.
-    let is_migrating = migrating::finish_cold_migration(turn, incident);
+    // A drain that has ended may have left a migration to finish.
+    let is_migrating = migrating::finish_migration(turn, incident);
     let are_tasks_cleared = lost_requests::clear_tasks(turn, incident);
     // The reconciler starts the guests that should run.
     reconciler::advance(turn, incident);
