@@ -144,6 +144,9 @@ impl Driver {
             let began = clock::now();
             let result = self.run_pass().await;
             telemetry::PASSES.observe(&[], clock::now().saturating_duration_since(began));
+            let problem = result.as_ref().err().map(|error| Chain(error).to_string());
+            self.notifier
+                .record_pass(&self.executor.setup, began, problem.as_deref());
             match result {
                 Ok(()) => self.handle_successful_pass(),
                 Err(error) => self.handle_failed_pass(&error),

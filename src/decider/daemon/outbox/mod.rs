@@ -10,16 +10,18 @@
 //! | `event` | the content of an entry's notification |
 //! | `queue` | reads of the journal, and writes of cursors |
 //! | `worker` | one channel's loop: batching, retries and metrics |
+//! | `outage` | the notifications about the database itself |
 //! | `test_command` | `compute-ha test-notification` |
 
 mod cursor;
 mod event;
+mod outage;
 mod queue;
 mod test_command;
 mod worker;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ha_config::Settings;
 use ha_db::StoreError;
@@ -27,6 +29,7 @@ use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use tokio::task::JoinSet;
 
+use self::outage::DatabaseOutage;
 use self::queue::Queue;
 pub use self::test_command::test_notification;
 use self::worker::Worker;
@@ -47,6 +50,7 @@ pub(super) struct Notifier {
     started: Option<StartedWith>,
     /// The channel tasks. Dropping the set cancels them.
     tasks: JoinSet<()>,
+    outage: DatabaseOutage,
 }
 
 struct StartedWith {
@@ -63,6 +67,7 @@ impl Notifier {
             reader: Arc::new(Journal::new(&settings.database.connection)?),
             started: None,
             tasks: JoinSet::new(),
+            outage: DatabaseOutage::default(),
         })
     }
 
@@ -82,6 +87,11 @@ impl Notifier {
         }
         self.stop();
         self.start(&leadership.journal, term.token, setup).await;
+    }
+
+    /// Takes in the result of the pass that started at `began`. `problem` says why it could not use the database.
+    pub(super) fn record_pass(&mut self, setup: &Setup, began: Instant, problem: Option<&str>) {
+        self.outage.record_pass(&self.host, setup, began, problem);
     }
 
     fn stop(&mut self) {
