@@ -1,14 +1,7 @@
 //! Answers a daemon's `/healthz`, `/readyz` and `/metrics` requests.
 
-use std::time::Instant;
-
-use ha_support::clock;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
-use parking_lot::Mutex;
-
-/// When this process last served its metrics.
-static SCRAPED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// The health and metrics that a daemon reports.
 pub trait Health: Send + Sync + 'static {
@@ -30,10 +23,7 @@ pub fn answer(health: &dyn Health, path: &str) -> Response<String> {
     let (status, text) = match path {
         "/healthz" => health_response(&health.stuck()),
         "/readyz" => health_response(&problems()),
-        "/metrics" => {
-            *SCRAPED_AT.lock() = Some(clock::now());
-            (StatusCode::OK, health.metrics(problems().is_empty()))
-        }
+        "/metrics" => (StatusCode::OK, health.metrics(problems().is_empty())),
         _ => (StatusCode::NOT_FOUND, String::new()),
     };
     let mut response = Response::new(text);
@@ -42,12 +32,6 @@ pub fn answer(health: &dyn Health, path: &str) -> Response<String> {
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, kind);
     response
-}
-
-/// Whether this process has served its metrics within the last ten minutes.
-pub fn is_scraped() -> bool {
-    let scraped_at = *SCRAPED_AT.lock();
-    scraped_at.is_some_and(|at| clock::now().duration_since(at).as_secs() < 600)
 }
 
 fn health_response(problems: &[String]) -> (StatusCode, String) {

@@ -137,7 +137,7 @@ pub struct Job {
     pub facts: Facts,
     /// The Nova client; None without credentials.
     pub nova: Option<Arc<Nova>>,
-    /// Whether the decider has a notification channel, or its metrics are being scraped.
+    /// Whether the decider has a notification channel, or `prometheus_alerts` is set.
     pub is_watched: bool,
     /// The database that holds the evidence.
     pub database: Database,
