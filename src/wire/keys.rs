@@ -154,8 +154,8 @@ pub struct KeyRing {
     host_secrets: HashMap<String, BTreeMap<u32, [u8; 32]>>,
     /// The key numbers that are retired for all hosts.
     retired: BTreeSet<u32>,
-    /// The key numbers that are retired for single hosts.
-    retired_by_host: HashMap<String, BTreeSet<u32>>,
+    /// The hosts for which each key number is retired, as the file spells them.
+    retired_hosts: BTreeMap<u32, BTreeSet<String>>,
 }
 
 impl KeyRing {
@@ -190,11 +190,8 @@ impl KeyRing {
             ["retired", number] => self.retired.insert(parse_key_number(number)?),
             ["retired", number, host] => {
                 let number = parse_key_number(number)?;
-                let retired = self
-                    .retired_by_host
-                    .entry(parse_host(host)?.to_owned())
-                    .or_default();
-                retired.insert(number)
+                let hosts = self.retired_hosts.entry(number).or_default();
+                hosts.insert(parse_host(host)?.to_owned())
             }
             _ => {
                 return Err("found an unrecognised line, expected master N KEY, key HOST N KEY, retired N or retired N HOST".to_owned());
@@ -218,11 +215,10 @@ impl KeyRing {
         self.masters.is_empty() && self.host_secrets.is_empty()
     }
 
-    /// Whether a key number is retired for this host.
+    /// Whether a key number is retired for this host, under any spelling of its name.
     pub fn is_retired(&self, host: &str, number: u32) -> bool {
-        let retired_for_host = self.retired_by_host.get(host);
-        self.retired.contains(&number)
-            || retired_for_host.is_some_and(|numbers| numbers.contains(&number))
+        let mut hosts = self.retired_hosts.get(&number).into_iter().flatten();
+        self.retired.contains(&number) || hosts.any(|retired| ha_model::is_same_host(retired, host))
     }
 
     /// Returns a host's key if its number is known and not retired. An explicit `key` line takes precedence over the
@@ -358,6 +354,14 @@ pub(super) fn parse_issued_number(text: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_is_retired_under_every_spelling_of_its_host() {
+        let text = master_line(1, &[1; 32]) + &retired_line(1, Some("Node-1"));
+        let ring = KeyRing::parse(&text).unwrap();
+        assert!(ring.find("node-1.example.org", 1).is_none());
+        assert!(ring.find("node-10.example.org", 1).is_some());
+    }
 
     const HEX: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
