@@ -58,6 +58,11 @@ impl Directory {
             &generate_devices(&quoted_agent),
         )?;
         directory.write("clouds.yaml", 0o600, clouds_yaml)?;
+        directory.write(
+            "host_keys",
+            0o600,
+            &ha_wire::keys::master_line(1, &secret::random()?),
+        )?;
         directory.write("demo.conf", 0o600, &generate_configuration(listen)?)?;
         Ok(directory)
     }
@@ -129,6 +134,7 @@ fn generate_configuration(listen: SocketAddr) -> io::Result<String> {
          udp_port = {free_port}\n\
          http_listen =\n\
          observers = {observers}\n\
+         host_keys_file = host_keys\n\
          [dashboard]\n\
          http_listen = {listen}\n\
          [decider]\n\

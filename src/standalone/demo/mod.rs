@@ -28,14 +28,15 @@ use ha_app::signals::{Hangups, ShutdownSignals};
 use ha_app::workers::Workers;
 use ha_app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals};
 use ha_collector::Collector;
+use ha_config::Scope;
 use ha_config::pipeline::{Emitter, Publisher};
-use ha_config::{Scope, Settings};
 use ha_decider::daemon::{Decider, DeciderFiles};
 use ha_decider::journal::Journal;
 use ha_model::Secret;
 use ha_operator::dashboard::Dashboard;
 use ha_support::clock;
 use ha_wire::Signing;
+use ha_wire::keys::KeyRing;
 
 pub use self::cloud::{Cloud, Host, Instance, stable_uuid};
 use self::directory::{Directory, Switches};
@@ -74,7 +75,7 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
         let dashboard = Dashboard::bind(&settings, listen).await?;
         let collector = Collector::start(&collector_config, &secret).await?;
         let decider = Decider::start(&decider_config)?;
-        let hosts = start_hosts(&settings, secret, &cloud, directory.switches())?;
+        let hosts = start_hosts(&collector_config, secret, &cloud, directory.switches())?;
         tokio::spawn(dashboard.extended(button_routes, controls::banner).serve());
         tokio::spawn(scenario::play(open_journal(&decider_config)?, cloud));
         print_hints(listen, &directory)?;
@@ -102,11 +103,12 @@ fn open_journal(configuration: &Configuration) -> Result<Journal, DaemonError> {
 /// Starts the thread that simulates the hosts. It applies the state of the power switches and sends the readings of
 /// each running agent.
 fn start_hosts(
-    settings: &Settings,
+    configuration: &Configuration,
     secret: Secret,
     cloud: &SharedCloud,
     switches: Switches,
 ) -> Result<HostsHandle, DaemonError> {
+    let settings = &configuration.settings;
     let url = format!("udp://127.0.0.1:{}", settings.collector.udp_port);
     let publisher = Publisher::read(&url, &settings.publisher_notifier.metering_topic)
         .map_err(|error| DaemonError::failed("starting the simulated hosts", error))?;
@@ -117,6 +119,7 @@ fn start_hosts(
         cloud: cloud.clone(),
         switches,
         signing,
+        keys: configuration.keys.ring.clone(),
         publishers,
         emitters: BTreeMap::new(),
         stop: stop.clone(),
@@ -140,6 +143,7 @@ struct SimulatedHosts {
     cloud: SharedCloud,
     switches: Switches,
     signing: Signing,
+    keys: KeyRing,
     publishers: CommandPublishers,
     /// Each agent's emitter, which tags and numbers its readings, by host number.
     emitters: BTreeMap<u16, Emitter>,
@@ -183,7 +187,8 @@ impl SimulatedHosts {
             // The collector tells senders apart by their address, so each host has its own.
             let [high, low] = host.number.to_be_bytes();
             let source = Ipv4Addr::new(127, 64, high, low);
-            self.publishers.pretend(&self.signing, source);
+            let signing = self.signing.clone().proving(self.keys.newest(&host.name));
+            self.publishers.pretend(&signing, source);
             for samples in agents::poll(&cloud, host) {
                 emitter.emit(agents::INTERVAL, samples, |readings| {
                     self.publishers.send(&readings.into(), &self.stop);

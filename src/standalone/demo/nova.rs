@@ -134,7 +134,6 @@ async fn list_services(State(cloud): State<SharedCloud>) -> Json {
         let service = &host.service;
         json!({
             "id": service.id,
-            "binary": "nova-compute",
             "host": host.name,
             "zone": "nova",
             "status": if service.is_enabled { "enabled" } else { "disabled" },
