@@ -13,7 +13,7 @@ use ha_wire::Signing;
 
 use crate::cloud::Network;
 use crate::samples;
-use crate::support::loopback::{Loopback, SECRET};
+use crate::support::loopback::{Loopback, SECRET, host_key};
 
 pub(crate) const OBSERVERS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const FIRST_OBSERVER_NUMBER: u16 = 101;
@@ -96,7 +96,7 @@ impl Agent {
         socket.connect(path.trim_start_matches("udp://")).unwrap();
         Agent {
             emitter: Emitter::new(name, clock::utc().unix_millis(), Metadata::new()),
-            signing: Signing::new("openstack", Secret::new(SECRET)),
+            signing: Signing::new("openstack", Secret::new(SECRET)).proving(Some(host_key(name))),
             socket,
             path,
         }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::agents::OBSERVERS;
 use crate::devices::Devices;
-use crate::support::loopback::{Daemon, Loopback};
+use crate::support::loopback::{Daemon, Loopback, host_keys};
 use crate::support::mariadb::{DATABASE, PASSWORD, Server, USER};
 use crate::support::process::Process;
 use crate::support::{program, run, write_private};
@@ -24,11 +24,7 @@ const SERVER_OPTIONS: [&str; 5] = [
 ];
 
 /// The settings of the playbook in `auto` mode.
-const PLAYBOOK_OPTIONS: [&str; 3] = [
-    "mode = auto",
-    "crash_restarts_per_hour = 3",
-    "return_fenced_after = 600",
-];
+const PLAYBOOK_OPTIONS: [&str; 3] = ["mode = auto"];
 
 /// Options that shorten the waits before the first fence.
 const BENCHMARK_OPTIONS: &[&str] = &["domain_grace_period = 30"];
@@ -96,12 +92,13 @@ fn add_decider_account(database: &Server) -> String {
 
 /// The configuration's lines, beginning in the section `[collector]`.
 fn options(site: &Loopback, database: &Server, devices: &Devices) -> String {
+    write_private(&site.path("host_keys"), host_keys());
     let mut lines = vec![
+        "host_keys_file = host_keys".to_owned(),
         format!("observers = {}", OBSERVERS.join(", ")),
         "[database]".to_owned(),
         format!("connection = {}", database.url()),
         "history_interval = 30".to_owned(),
-        "sparse_history = true".to_owned(),
         "[decider]".to_owned(),
         format!("http_listen = {}", site.http_address(Daemon::Decider)),
         format!("fence_devices_file = {}", devices.file().display()),

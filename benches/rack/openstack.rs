@@ -43,6 +43,10 @@ impl OpenStack {
         let counting = middleware::from_fn_with_state(Arc::clone(&requests), count_and_delay);
         let routes = Router::new()
             .route("/network/v2.0/ports", get(ports))
+            .route(
+                "/volume/v3/volumes",
+                get(async || json!({"volumes": []}).to_string()),
+            )
             .route("/volume/v3/volumes/{id}", get(volume))
             .route("/volume/v3/attachments", get(attachments))
             .with_state(cloud.clone())

@@ -472,6 +472,17 @@ pub fn signed_with(reading: &Reading, path: &str, secret: &str) -> Vec<u8> {
     )
 }
 
+/// The text of a collector's keys file.
+pub fn host_keys() -> String {
+    ha_wire::keys::master_line(1, &[0x5a; 32])
+}
+
+/// The key that [`host_keys`] gives this host.
+pub fn host_key(host: &str) -> ha_wire::keys::HostKey {
+    let ring = ha_wire::keys::KeyRing::parse(&host_keys()).unwrap();
+    ring.newest(host).unwrap()
+}
+
 /// A datagram recorded from a real sender.
 pub struct Golden {
     pub name: String,

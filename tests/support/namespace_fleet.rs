@@ -17,11 +17,11 @@ use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-use super::loopback::SECRET;
+use super::loopback::{SECRET, host_key, host_keys};
 use super::process::Process;
 use super::safeguards::SafeguardFiles;
 use super::store::block;
-use super::{program, query, run, run_unchecked, status, wait_until};
+use super::{program, query, run, run_unchecked, status, wait_until, write_private};
 
 /// The interface names, each with the third octet of its network.
 const NETWORKS: [(&str, u8); 2] = [("st", 1), ("mg", 2)];
@@ -265,11 +265,20 @@ impl NamespaceFleet {
         let (folder, options) = (self.folder.path().display(), &self.options);
         let hypervisor = self.hypervisors.get(machine);
         let hypervisor = hypervisor.map_or("hypervisor.xml", String::as_str);
+        let observers = self.controllers.join(", ");
+        let key_file = self.path(&format!("{machine}.key"));
+        if !key_file.exists() {
+            write_private(&key_file, host_key(machine).issued());
+        }
+        if !self.path("host_keys").exists() {
+            write_private(&self.path("host_keys"), host_keys());
+        }
         let text = format!(
             "[DEFAULT]\nhost = {machine}\nstate_path = {folder}/{machine}\npolling_namespaces = {namespaces}\n\
              [compute]\nstorage_server_address = 10.79.1.250\nlibvirt_uri = test://{folder}/{hypervisor}\n\
              [database]\nconnection = sqlite:///{folder}/ha.sqlite\n\
-             [publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\ncollectors = {collectors}\n{options}\n"
+             [collector]\nhost_keys_file = host_keys\nobservers = {observers}\n\
+             [publisher]\nhost_key_file = {machine}.key\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\ncollectors = {collectors}\n{options}\n"
         );
         let path = self.path(&format!("{machine}.conf"));
         fs::write(&path, text).unwrap();

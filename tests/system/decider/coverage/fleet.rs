@@ -7,7 +7,7 @@ use std::thread;
 
 use ceilometer_ha::standalone::demo::{Cloud, Instance, SharedCloud, nova_routes};
 use ha_db::Database;
-use ha_model::{Received, Value};
+use ha_model::{Proof, Received, Value};
 use ha_support::clock;
 use serde_json::{Value as Json, json};
 
@@ -150,6 +150,9 @@ impl Contents {
         if let Some((_, status)) = self.fault.filter(|(text, _)| target.contains(text)) {
             return Response::json(status, "", &json!({"fault": {"message": "planted"}}));
         }
+        if target.contains("/volumes?") {
+            return Response::json(200, "", &json!({"volumes": []}));
+        }
         match request.forward(&self.nova_address) {
             Response::Raw(bytes) if self.hides_a_host && target.contains("/servers/detail") => {
                 without_first_host(&bytes)
@@ -168,7 +171,7 @@ fn start_nova(cloud: SharedCloud) -> String {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().build().unwrap().block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-            axum::serve(listener, nova_routes(cloud, &[])).await
+            axum::serve(listener, nova_routes(cloud, &[("volumev3", "volume/v3")])).await
         })
     });
     address
@@ -193,6 +196,7 @@ fn numbered(agent: &str, readings: Vec<Reading>) -> Vec<Received> {
         metadata["interval"] = json!(3600.0);
         let mut reading = reading_of(agent, 1, seq);
         (reading.timestamp, reading.metadata) = (Some(clock::utc()), value(&metadata).into());
+        reading.evidence.proof = Proof::HostKey(1);
         by_path("udp://ctl", about(meter, &resource, volume, reading))
     };
     (1..).zip(readings).map(received).collect()

@@ -126,6 +126,8 @@ impl Drop for Cloud {
 
 fn healthy() -> Host {
     Host {
+        do_only_probes_fail: false,
+        uses_shared_secret: false,
         read_at: clock::utc(),
         cluster: String::new(),
         is_compute: true,
