@@ -9,11 +9,10 @@ use ha_support::text::printable;
 
 /// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
 /// recovery or make it unsafe.
-pub(super) const UNCHECKED: [&str; 6] = [
+pub(super) const UNCHECKED: [&str; 5] = [
     "guests that libvirt-guests or Nova starts at boot",
     "whether every API server has the same policy",
     "the targets' network agents",
-    "busy volumes",
     "accelerator ports",
     "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
 ];

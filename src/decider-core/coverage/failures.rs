@@ -72,10 +72,10 @@ impl HostFailure {
 
 /// Whether a loss of storage would go unnoticed, or would not be blamed on the host.
 fn hides_storage_loss(reason: Reason) -> bool {
-    use Reason::{AgentSilent, NoStorageReading, NoWitness, StorageUnprobed};
+    use Reason::{AgentSilent, DiskUnprobed, NoStorageReading, NoWitness};
     matches!(
         reason,
-        AgentSilent | NoStorageReading | StorageUnprobed | NoWitness
+        AgentSilent | NoStorageReading | DiskUnprobed | NoWitness
     )
 }
 

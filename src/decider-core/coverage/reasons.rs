@@ -75,7 +75,7 @@ codes! {
         // A loss of storage would not lead to a failover.
         AgentSilent = "agent_silent",
         NoStorageReading = "no_storage_reading",
-        StorageUnprobed = "storage_unprobed",
+        DiskUnprobed = "disk_unprobed",
         NoWitness = "no_witness",
 
         // Warnings, which do not lower the protection.
@@ -194,7 +194,7 @@ impl Reason {
 
             Reason::AgentSilent => (Unverified, "check the host and restart ceilometer-polling-ha"),
             Reason::NoStorageReading => (Unverified, "set [compute] storage_server_address or storage_paths on the host, and check its agent's log"),
-            Reason::StorageUnprobed => (Unverified, "add that storage to [compute] storage_server_address or storage_paths on the host"),
+            Reason::DiskUnprobed => (Unverified, "add that storage to [compute] storage_server_address or storage_paths on the host"),
             Reason::NoWitness => (Unverified, "add that storage to [compute] storage_server_address on the other hosts of the cluster"),
 
             Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),

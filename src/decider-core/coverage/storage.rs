@@ -47,7 +47,7 @@ impl<'a> ProbeUsers<'a> {
             if probes.is_empty() {
                 let message =
                     format!("its host does not probe {disk}, so a loss would go unnoticed");
-                return Some(Reason::StorageUnprobed.because(message));
+                return Some(Reason::DiskUnprobed.because(message));
             }
             if !probes.iter().any(|probe| self.has_witnesses(host, probe)) {
                 return Some(Reason::NoWitness.because(format!(
