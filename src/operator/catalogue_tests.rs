@@ -34,6 +34,7 @@ fn decider_keys() -> Vec<String> {
         Verdict::Drain,
         Verdict::Degraded,
         Verdict::Rebooted,
+        Verdict::GuestsDown,
         Verdict::Unknown,
     ]);
     let keys = causes.map(|name| format!("verdict-{name}"));

@@ -135,6 +135,7 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
 fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
     match ending {
         Ending::Cancelled | Ending::Recovered if incident.is_drain() => "situation-drain-ended",
+        Ending::Recovered if incident.is_alarm() => "situation-guests-back",
         Ending::Cancelled if incident.drill.is_some() => "situation-drill-stopped",
         Ending::Cancelled => "situation-cancelled",
         Ending::Recovered => "situation-recovered",
@@ -147,6 +148,7 @@ fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static st
     // `levels_off` lists the fence devices that may have been told to power the host off, and are not yet on again.
     let is_powered_on = incident.fence.is_none() && incident.levels_off.is_empty();
     match incident.phase {
+        Phase::Failed if incident.is_alarm() => "situation-guests-down",
         Phase::Failed if incident.drill.is_some() => "situation-drill-preparing",
         Phase::Failed if incident.returned_at.is_some() => "situation-back",
         Phase::Failed => "situation-unfenced",

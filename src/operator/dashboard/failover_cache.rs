@@ -191,7 +191,7 @@ impl Failover {
         let awaits_fence = self
             .open
             .iter()
-            .any(|incident| incident.phase == Phase::Failed);
+            .any(|incident| incident.phase == Phase::Failed && !incident.is_alarm());
         if self.leader().is_some() && awaits_fence {
             self.previews = read_current_previews(journal, self.now).await?;
         }
@@ -208,7 +208,7 @@ impl Failover {
 
     /// Returns the leader's current assessment of an incident whose host has not been fenced yet.
     pub(super) fn preview(&self, incident: &Incident) -> Option<&LivePreview> {
-        if incident.phase != Phase::Failed || incident.closed.is_some() {
+        if incident.phase != Phase::Failed || incident.is_alarm() || incident.closed.is_some() {
             return None;
         }
         self.previews

@@ -450,6 +450,7 @@ verdict-drill = drill
 verdict-drain = drain
 verdict-degraded = storage path lost
 verdict-rebooted = rebooted
+verdict-guests_down = guests down
 verdict-unknown = host unreachable
 phase-failed = failed
 phase-fencing = fencing
@@ -516,6 +517,8 @@ protection-unprotected = unprotected
 ## Where an incident stands. A countdown follows the messages that end in "in".
 
 situation-prevent = To prevent the fence, run
+situation-guests-down = Guests that should run are down
+situation-guests-back = No guest that should run is down any more
 situation-unfenced = The host is not fenced
 situation-back = The host came back by itself; the incident closes if it stays healthy
 situation-drill-preparing = Closing the host to new instances before the drill powers it off

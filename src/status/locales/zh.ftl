@@ -358,6 +358,7 @@ verdict-drill = 演练
 verdict-drain = 排空
 verdict-degraded = 存储路径丢失
 verdict-rebooted = 已重启
+verdict-guests_down = 虚拟机停止运行
 verdict-unknown = 主机不可达
 phase-failed = 故障
 phase-fencing = 隔离中
@@ -424,6 +425,8 @@ protection-unprotected = 未受保护
 ## Where an incident stands. A countdown follows the messages that end in "in".
 
 situation-prevent = 如需阻止隔离，请运行
+situation-guests-down = 应当运行的虚拟机已停止运行
+situation-guests-back = 应当运行的虚拟机均已恢复
 situation-unfenced = 主机尚未隔离
 situation-back = 主机已自行恢复；若保持健康，事件将关闭
 situation-drill-preparing = 演练断电之前，正在禁止向该主机调度新实例

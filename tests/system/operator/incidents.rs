@@ -260,7 +260,7 @@ mod quick {
         journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
         let now = clock::utc();
         let record = json!({
-            "id": 1, "host": "node-1", "cluster": "", "verdict": "rebooted",
+            "id": 1, "host": "node-1", "cluster": "", "verdict": "guests_down",
             "failed_at": now, "opened_at": now, "phase": "failed", "phase_since": now,
             "has_disabled": false, "has_forced_down": false,
             "needs": [{"code": "not_running", "message": "web has crashed"}],

@@ -259,8 +259,8 @@ async fn read_affected_instances(
         incident.phase,
         Phase::Failed | Phase::Fencing | Phase::Fenced
     );
-    let awaits_plan =
-        is_before_evacuation && incident.instances.is_empty() && incident.closed.is_none();
+    let may_evacuate = is_before_evacuation && !incident.is_alarm();
+    let awaits_plan = may_evacuate && incident.instances.is_empty() && incident.closed.is_none();
     if !awaits_plan {
         return incident
             .instances

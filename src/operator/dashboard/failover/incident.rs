@@ -56,8 +56,8 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
         div .columns {
             div {
                 (render_instance_table(cx, details))
-                // Gates apply only to fencing, and a drain fences nothing.
-                @if !incident.is_drain() {
+                // Gates apply only to fencing, and a drain or an alarm fences nothing.
+                @if !incident.is_drain() && !incident.is_alarm() {
                     @if let Some((at, assessment)) = &details.assessment {
                         (render_gates(cx, details, *at, assessment))
                     }
@@ -177,6 +177,7 @@ fn steps_after_start(incident: &Incident) -> Vec<Step> {
             Step::new("step-draining", drain.started_at),
             Step::new("step-drained", drain.drained_at),
         ],
+        _ if incident.is_alarm() => vec![Step::new("step-detected", Some(incident.opened_at))],
         _ => failover_steps(incident),
     };
     let closed_at = incident.closed.as_ref().map(|closure| closure.at);

@@ -80,14 +80,15 @@ pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
         .is_some_and(|status| !status.blockers.is_empty())
 }
 
-/// A host's open incident.
+/// A host's open incident. A failover or drain takes precedence over an alarm about its guests.
 pub(in crate::dashboard) fn incident_of<'a>(
     failover: &'a FailoverResult,
     host: &str,
 ) -> Option<&'a Incident> {
     open_incidents(failover)
         .iter()
-        .find(|incident| incident.host == host)
+        .filter(|incident| incident.host == host)
+        .min_by_key(|incident| incident.is_alarm())
 }
 
 /// Renders a badge for the host's state. If the host has an open incident, adds a badge that links to the incident.
@@ -308,8 +309,8 @@ fn checked_add_seconds(at: UtcTime, seconds: u64) -> Option<UtcTime> {
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
     let awaits_fence = incident.phase == Phase::Failed && incident.closed.is_none();
-    let is_real_failure = incident.drill.is_none();
-    if awaits_fence && is_real_failure {
+    let has_host_failed = incident.drill.is_none() && !incident.is_alarm();
+    if awaits_fence && has_host_failed {
         situation_before_fence(cx, failover, incident)
     } else {
         html! { (incident_summary::situation(cx.language, incident)) }
