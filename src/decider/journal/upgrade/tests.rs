@@ -17,6 +17,11 @@ use super::{IncidentRecord, parse_host, parse_incident};
 
 const END: Seconds = 1000;
 
+fn incident_of_release_0_3() -> String {
+    let releases = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/releases");
+    std::fs::read_to_string(format!("{releases}/b795a27f-incident.json")).unwrap()
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
@@ -158,7 +163,7 @@ fn resume(name: &str, mut world: World) {
 
 #[test]
 fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
-    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let text = &incident_of_release_0_3();
     let mut incident: Value = serde_json::from_str(text).unwrap();
     incident["host"] = json!("n1");
     let instances = incident["instances"].as_object().unwrap();
@@ -182,7 +187,7 @@ fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
 
 #[test]
 fn upgrade_converts_old_messages_to_typed_fields() {
-    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let text = &incident_of_release_0_3();
     let mut incident: Value = serde_json::from_str(text).unwrap();
     incident["host"] = json!("n1");
     let instances = incident["instances"].as_object().unwrap();
@@ -226,7 +231,7 @@ fn upgrade_converts_old_messages_to_typed_fields() {
 
 #[test]
 fn a_converted_incident_is_written_back_once_with_its_maintenance() {
-    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let text = &incident_of_release_0_3();
     let mut incident: Value = serde_json::from_str(text).unwrap();
     incident["host"] = json!("n1");
     incident["drain"] = json!({"has_set_maintenance": true});
@@ -259,7 +264,7 @@ fn an_incident_of_release_0_3_loses_only_its_converted_flags() {
             }
         }
     }
-    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+    let text = &incident_of_release_0_3();
     let before: Value = serde_json::from_str(text).unwrap();
     let incident = parse_incident(text).unwrap().incident;
     assert_kept(&before, &json!(incident));
