@@ -29,7 +29,7 @@ fn wait_for_dbsync(lab: &Lab, expected: &str) {
 #[test]
 fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
     let lab = Lab::up_with(&releases::latest_programs(), &[]);
-    lab.boot(["web:node-1:port,boot-volume"]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     let history = format!(
         "SELECT count(*), sum(volume) FROM sample WHERE id <= {}",
@@ -37,10 +37,16 @@ fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
     );
     let stored = lab.sql(&history);
 
+    // An agent of 0.7 does not report the safeguards of its node's boot.
+    let wait_until_ready = || {
+        lab.wait_for_gates("node-1");
+        lab.wait_for_coverage(&web, "unverified", &[]);
+    };
+
     // This replaces the programs on all machines, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
     lab.run(&["service", "restart", "ctl-1", "collector", "agent"]);
-    lab.wait_until_protected("node-1");
+    wait_until_ready();
     lab.run(&["service", "restart", "ctl-2", "collector", "agent"]);
     wait_for_dbsync(&lab, "nothing to do");
     // The node that fails keeps the old agent.
@@ -48,7 +54,7 @@ fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
         lab.run(&["service", "restart", node, "agent"]);
     }
     wait_for_rows(&lab, QUIET_HOSTS, "5");
-    lab.wait_until_protected("node-1");
+    wait_until_ready();
     assert_eq!(lab.sql(&history), stored);
     assert_eq!(lab.sql("SELECT count(*) FROM ha_incident"), "0");
 
