@@ -185,9 +185,7 @@ fn agent_reads_config_directories_credentials_and_secret_files() {
         "warning: ~/more.conf:2: [publisher] telemetry_secret_file: ~/secret is world-readable; \
          restrict it with chmod 600\nwarning: credential compute.ping_intervl: unknown \
          credential, expected the name <group>.<option>; did you mean \
-         compute.ping_interval\nwarning: [compute] storage_server_address: no storage gateways are \
-         configured, so this node cannot detect a storage outage; list their addresses here, or set \
-         storage_discovery\n"
+         compute.ping_interval\n"
     );
 }
 

@@ -149,13 +149,27 @@ fn byte_order_marks_of_concatenated_files_are_ignored() {
 
 #[test]
 fn an_agent_warns_if_it_polls_storage_without_gateways() {
+    let no_discovery = "[compute]\nstorage_discovery = false\n";
     let without_storage = PIPELINE.replace("- \"storage_", "# ");
     for (text, pipeline, warns) in [
-        ("", PIPELINE, true),
-        ("[compute]\nstorage_server_address =", PIPELINE, true),
-        ("[compute]\nstorage_server_address = ::1", PIPELINE, false),
-        ("polling_namespaces = central", PIPELINE, false),
-        ("", without_storage.as_str(), false),
+        ("", PIPELINE, false),
+        (no_discovery, PIPELINE, true),
+        (
+            &format!("{no_discovery}storage_server_address ="),
+            PIPELINE,
+            true,
+        ),
+        (
+            &format!("{no_discovery}storage_server_address = ::1"),
+            PIPELINE,
+            false,
+        ),
+        (
+            &format!("polling_namespaces = central\n{no_discovery}"),
+            PIPELINE,
+            false,
+        ),
+        (no_discovery, without_storage.as_str(), false),
     ] {
         let output = run(AGENT, &["--check-config", "--strict"], text, pipeline);
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ha_config::{ConfigText, Loaded, Scope, load};
+use ha_config::{ConfigText, Loaded, Scope, Settings, load};
 
 /// A secret that is not on the list of published ones.
 const SECRET: &str = "b6f2a87f5e9c41d6ac0b3d27";
@@ -75,6 +75,17 @@ impl Original {
     }
 }
 
+/// Changes the paths that follow the configuration file, as if that were in `directory`.
+fn move_default_paths(settings: &mut Settings, directory: &Path) {
+    settings.directory = directory.to_owned();
+    settings.pipeline_cfg_file = directory.join("pipeline_ha.yaml");
+    let decider = &mut settings.decider;
+    decider.clouds_file = Some(directory.join("decider/clouds.yaml"));
+    decider.fence_devices_file = Some(directory.join("decider/fence_devices.yaml"));
+    decider.nova_transport_url_file = Some(directory.join("decider/nova_transport_url"));
+    decider.stop_file = directory.join("decider/stop");
+}
+
 #[test]
 fn migrated_agent_files_give_the_same_settings() {
     let configuration = fixture("original_agent.conf").replace(PUBLISHED, SECRET);
@@ -97,7 +108,7 @@ fn migrated_agent_files_give_the_same_settings() {
     let new = original.load("new/ceilometer_ha.conf", ("", ""), true);
     assert_eq!(new.warnings, []);
     assert_eq!(new.settings.compute.accepted_loss(), 0.2);
-    old.settings.pipeline_cfg_file = original.path("new/pipeline_ha.yaml");
+    move_default_paths(&mut old.settings, &original.path("new"));
     assert_eq!(new.settings, old.settings);
     let pipeline = fs::read_to_string(&new.settings.pipeline_cfg_file).unwrap();
     assert_eq!(pipeline, fixture("original_pipeline.yaml"));
@@ -133,7 +144,7 @@ fn migrated_collector_file_gives_the_same_settings() {
         panic!("{:?}", new.warnings)
     };
     assert_eq!(weak.option.as_deref(), Some("[publisher] telemetry_secret"));
-    old.settings.pipeline_cfg_file = original.path("new/pipeline_ha.yaml");
+    move_default_paths(&mut old.settings, &original.path("new"));
     assert_eq!(new.settings, old.settings);
 }
 

@@ -52,7 +52,11 @@ fn check_config_handles_inline_comments_uppercase_values_and_no_gateways() {
     let host = "[DEFAULT]\nhost = a\n";
     let capitals = check(AGENT, &format!("{host}{GATEWAY}storage_quorum = ALL"));
     assert_has(&capitals, &["storage_quorum = all", "exit 0"]);
-    assert_has(&check(AGENT, host), &["no storage gateways", "exit 0"]);
+    let no_discovery = format!("{host}[compute]\nstorage_discovery = false");
+    assert_has(
+        &check(AGENT, &no_discovery),
+        &["no storage gateways", "exit 0"],
+    );
 }
 
 #[test]

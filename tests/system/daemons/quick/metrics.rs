@@ -467,7 +467,11 @@ fn agent_without_gateways_or_writable_state_is_not_ready() {
     let site = Loopback::new();
     let config = site.agent_config();
     let text = fs::read_to_string(&config).unwrap();
-    fs::write(&config, text.replace("127.0.0.1, 127.0.0.2", "")).unwrap();
+    fs::write(
+        &config,
+        text.replace("127.0.0.1, 127.0.0.2", "\nstorage_discovery = false"),
+    )
+    .unwrap();
     // Put a file in place of the state directory, so that saving the state fails.
     fs::write(site.path("agent"), "").unwrap();
     let mut command = Command::new(program("ceilometer-polling-ha"));
