@@ -200,7 +200,7 @@ impl Instances {
     fn read_definitions(&mut self, now: Instant) {
         let resolver = Resolver::for_nova(&self.container);
         while clock::now().saturating_duration_since(now) < self.timeout {
-            let uuids = self.inventory.to_read(now, DEFINITIONS_PER_REQUEST);
+            let uuids = self.inventory.take_unread(now, DEFINITIONS_PER_REQUEST);
             if uuids.is_empty() {
                 return;
             }

@@ -173,7 +173,7 @@ impl Inventory {
     }
 
     /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
-    pub(crate) fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
+    pub(crate) fn take_unread(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD_INTERVAL;
         let due = self
             .instances
@@ -781,18 +781,18 @@ mod tests {
         let mut inventory = inventory();
         let now = clock::now();
         inventory.replace(&[seen(A, RUNNING), seen(B, RUNNING)]);
-        assert_eq!(inventory.to_read(now, 1), [A]);
-        assert_eq!(inventory.to_read(now, 9), [B]);
-        assert!(inventory.to_read(now, 9).is_empty());
+        assert_eq!(inventory.take_unread(now, 1), [A]);
+        assert_eq!(inventory.take_unread(now, 9), [B]);
+        assert!(inventory.take_unread(now, 9).is_empty());
         inventory.happened(B, "instance-b", DomainEvent::MetadataChanged, at());
-        assert_eq!(inventory.to_read(now, 9), [B]);
+        assert_eq!(inventory.take_unread(now, 9), [B]);
         let defined = lifecycle_of(
             sys::VIR_DOMAIN_EVENT_DEFINED,
             sys::VIR_DOMAIN_EVENT_DEFINED_UPDATED,
         );
         inventory.happened(A, "instance-a", defined, at());
-        assert_eq!(inventory.to_read(now, 9), [A]);
-        assert_eq!(inventory.to_read(now + REREAD_INTERVAL, 9), [A, B]);
+        assert_eq!(inventory.take_unread(now, 9), [A]);
+        assert_eq!(inventory.take_unread(now + REREAD_INTERVAL, 9), [A, B]);
     }
 
     #[test]
