@@ -24,7 +24,7 @@ const SERVER_OPTIONS: [&str; 5] = [
 ];
 
 /// The settings of the playbook in `auto` mode.
-const PLAYBOOK_OPTIONS: [&str; 3] = ["mode = auto"];
+const PLAYBOOK_OPTIONS: [&str; 1] = ["mode = auto"];
 
 /// Options that shorten the waits before the first fence.
 const BENCHMARK_OPTIONS: &[&str] = &["domain_grace_period = 30"];
