@@ -201,6 +201,9 @@ fn join_probes(engine: Engine) -> String {
     // Hosts are joined to their probe results by a checksum as well as by name. MariaDB cannot index a derived table by
     // a column as wide as a name, and would otherwise compare every pair of hosts. SQLite needs no checksum.
     let checksum = engine.choose("", "crc32");
+    // If MariaDB 10.11 merges the view's subqueries into an aggregate, a prepared statement fails with error 1111 when
+    // it is executed again. A limit keeps them apart.
+    let unmerged = engine.choose("", " LIMIT 9223372036854775807");
     format!(
         "LEFT JOIN (
         SELECT {host} AS host,
@@ -208,8 +211,10 @@ fn join_probes(engine: Engine) -> String {
             max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
             max(CASE WHEN {is_valid} THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
-        FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
-        WHERE probe.meter = 'host.connectivity' AND probe.observer <> {host}
+        FROM (SELECT host, observer, value, since, age, reason, fit_for_fencing FROM ha_present
+            WHERE meter = 'host.connectivity'{unmerged}) AS probe
+        LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
+        WHERE probe.observer <> {host}
         GROUP BY {host}
     ) AS probes ON probes.host_key = {checksum}(agent.observer) AND probes.host = agent.observer"
     )

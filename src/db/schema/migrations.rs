@@ -208,9 +208,9 @@ mod tests {
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
             "71163a09012030cb",
-            "e1f5535426ef66b9",
-            "e1f5535426ef66b9",
-            "e1f5535426ef66b9",
+            "8d4e620ccd154c9d",
+            "8d4e620ccd154c9d",
+            "8d4e620ccd154c9d",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));

@@ -234,8 +234,10 @@ FROM (
             max(CASE WHEN (probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < 3)
                 AND (probe.value = 1 OR probe.fit_for_fencing = 1) THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
-        FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
-        WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
+        FROM (SELECT host, observer, value, since, age, reason, fit_for_fencing FROM ha_present
+            WHERE meter = 'host.connectivity') AS probe
+        LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
+        WHERE probe.observer <> coalesce(alias.observer, probe.host)
         GROUP BY coalesce(alias.observer, probe.host)
     ) AS probes ON probes.host_key = (agent.observer) AND probes.host = agent.observer
     WHERE instr(agent.observer, '@') = 0
