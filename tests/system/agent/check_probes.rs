@@ -77,7 +77,7 @@ fn check_suggests_storage_probes_for_instance_disks() {
     let config = |entries: &[&str]| AgentConfig {
         meters: "[storage_connectivity, instance.*]",
         ..AgentConfig::new(entries).compute(&format!(
-            "libvirt_uri = test://{}",
+            "storage_discovery = false\nlibvirt_uri = test://{}",
             lab.path("node.xml").display()
         ))
     };
