@@ -97,7 +97,8 @@ impl Cloud {
     pub(crate) fn power_off(&self, node: u8) {
         self.nova_cloud.lock().set_power(&name(node), false);
         self.change(node, |host| {
-            host.heartbeat = Heartbeat::Silent { since: ago(20) };
+            // Nova's last report must not be newer, or only the agent would seem to be down.
+            host.heartbeat = Heartbeat::Silent { since: ago(0) };
             host.storage = Storage::Unknown;
         });
     }
