@@ -25,8 +25,8 @@
         volumes: "{{ container_engine_volumes_path | default(ceilometer_ha_volumes_path) }}"
       delegate_to: "{{ item }}"
       loop: "{{ ceilometer_ha_galera_members if is_kollas | bool else found.hosts }}"
-      register: ceilometer_ha_disks
-      ignore_errors: "{{ ceilometer_ha_force | bool }}"
+      # With a template in ignore_errors, a failure would not stop the other hosts.
+      when: not ceilometer_ha_force | bool
 
     - name: List the database servers whose disks are out of reach
       ansible.builtin.debug:
