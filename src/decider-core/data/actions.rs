@@ -259,7 +259,7 @@ pub enum Outcome {
     /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
-    /// By host, the time of the latest such trouble. For I/O errors, that is the present.
+    /// By host, the time of the latest such trouble. For I/O errors, that is the time of the query.
     GuestTrouble(BTreeMap<String, UtcTime>),
     Duplicates(Duplicates),
     Preflight(Preflight),
