@@ -277,6 +277,7 @@ fn conclude(state: &mut State, facts: &Facts, name: &str, survey: &Survey, timer
         list: &list,
         survey,
         traced: &watched.traced,
+        record: state.stored.hosts.get(name),
         known: &watched.down,
         inspected_at: watched.inspected_at,
         timer,

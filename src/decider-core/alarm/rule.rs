@@ -8,8 +8,8 @@ use ha_model::{UtcTime, is_same_host};
 use crate::memory::storage_loss::has_lost_storage;
 use crate::memory::watch::{DownGuest, Trouble};
 use crate::{
-    Guest, GuestList, GuestState, Host, INTERRUPTION_AGE_MAX, Server, Service, Storage, Survey,
-    Timer,
+    Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX, Server, Service, Storage,
+    Survey, Timer,
 };
 
 /// A guest that stopped without a crash earlier than this is taken to be unwanted, unless its alarm is still open.
@@ -24,6 +24,8 @@ pub(super) struct Evidence<'a> {
     pub(super) survey: &'a Survey,
     /// The instances whose action history the survey has asked for.
     pub(super) traced: &'a BTreeSet<String>,
+    /// The host's stored record, whose ledger has the crashed guests that do not run again yet.
+    pub(super) record: Option<&'a HostRecord>,
     /// The guests that were down before.
     pub(super) known: &'a BTreeMap<String, DownGuest>,
     /// When the previous inspection ended.
@@ -112,7 +114,11 @@ impl Evidence<'_> {
     fn reported_trouble(&self, guest: &Guest) -> Option<Trouble> {
         if !guest.is_active() {
             let is_interrupted = self.list.interrupted.contains(&guest.instance);
-            if guest.has_crashed {
+            // A failed start replaces libvirt's record of the crash.
+            let awaits_restart = self
+                .record
+                .is_some_and(|record| record.ledger.contains_key(&guest.instance));
+            if guest.has_crashed || awaits_restart {
                 return Some(Trouble::Crashed);
             }
             return (is_interrupted && self.has_stopped_recently(guest))
