@@ -11,6 +11,7 @@ use ha_model::FailReason;
 use uuid::Uuid;
 use virt_sys::{self as sys, virConnectPtr as Connection, virDomainPtr as Domain};
 
+use super::exit::skip_library_destructors;
 use super::failure::{last_failure, text_of};
 use super::{EventListener, LibvirtFailure};
 use crate::pollsters::libvirt::report::{DomainEvent, Event};
@@ -24,6 +25,7 @@ pub(super) fn start_event_loop() -> Result<(), LibvirtFailure> {
         // The default callback prints every error to stderr.
         virt::error::clear_error_callback();
         virt::event::event_register_default_impl().map_err(|_| last_failure())?;
+        skip_library_destructors();
         // The loop fails only if it is not registered.
         let run = || while virt::event::event_run_default_impl().is_ok() {};
         let thread = std::thread::Builder::new().name("libvirt-events".to_owned());

@@ -6,6 +6,7 @@
 #![allow(unsafe_code)]
 
 mod events;
+mod exit;
 mod failure;
 mod statistics;
 
