@@ -42,7 +42,7 @@ codes! {
 
         StopFile = "stop_file",
         ApproveMode = "approve_mode",
-        /// The storage loss was detected only by ping, and other traffic still passes over the storage network.
+        /// Only pings to the storage failed. This occurs only in assessments that 0.7 has stored.
         PingsFiltered = "pings_filtered",
         AgentStopped = "agent_stopped",
         Hung = "hung",

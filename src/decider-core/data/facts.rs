@@ -207,9 +207,6 @@ pub enum Storage {
         since: UtcTime,
         /// The number of consecutive failed polls.
         rounds: u32,
-        /// Whether the host's readings still arrive over the storage network, which suggests that only ICMP is
-        /// filtered.
-        is_doubtful: bool,
     },
 }
 
@@ -233,9 +230,6 @@ pub struct Gateway {
 pub struct Probe {
     pub observer: String,
     pub result: ProbeResult,
-    /// Whether a host that has lost its storage answers on the storage network.
-    #[serde(default)]
-    pub answers_on_storage: bool,
 }
 
 /// The current result of an observer's probes on all networks.

@@ -67,10 +67,7 @@ fn time_unfit(
 
 /// Whether a host that reports a loss of storage has really lost one of the instance's disks.
 fn has_lost_disk_of(host: &Host, id: &str, host_instances: HostInstances<'_>) -> bool {
-    // If only pings fail, while a probe of the storage still succeeds for example, they may merely be filtered.
-    let is_loss_in_doubt =
-        host.probe_contradicting_pings().is_some() || host.may_have_filtered_pings();
-    if is_loss_in_doubt {
+    if host.probe_contradicting_pings().is_some() {
         return false;
     }
     let Some(guest) = host_instances.own_guest(id) else {

@@ -17,8 +17,8 @@ use super::{connections, guard};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Action, Entry, Goal, Guest, Host, Incident, Mode, RETRY_PAUSE_MAX, Right, Server, Storage,
-    Timer, seconds,
+    Action, Entry, Goal, Guest, Incident, Mode, RETRY_PAUSE_MAX, Right, Server, Storage, Timer,
+    seconds,
 };
 
 /// How long a guest may be reported as stopped during or after its launch, which redefines the domain.
@@ -203,26 +203,13 @@ fn host_objection(
         history.service.is_up || (is_here && reports_while_forced_down(turn, incident));
     let guest = host_instances.guest_on_nova_host(server);
     let host = turn.facts.hosts.get(agent);
-    let can_run_guest =
-        host.is_some_and(|host| host.is_alive() && !is_storage_known_lost(host, guest));
+    let can_run_guest = host.is_some_and(|host| host.is_alive() && !host.lacks_storage_of(guest));
     let may_lack_queue = is_here && incident.is_some_and(|incident| may_lack_queue(turn, incident));
     if is_service_up && can_run_guest && !may_lack_queue {
         None
     } else {
         Some(NOT_UP)
     }
-}
-
-/// A doubtful loss does not count: a start without storage merely fails, and is repeated.
-fn is_storage_known_lost(host: &Host, guest: Option<&Guest>) -> bool {
-    let is_doubtful = matches!(
-        host.storage,
-        Storage::Lost {
-            is_doubtful: true,
-            ..
-        }
-    );
-    host.lacks_storage_of(guest) && !is_doubtful
 }
 
 /// Whether nova-compute has not reported since its queue was deleted, so that a request could be dropped. After a quick

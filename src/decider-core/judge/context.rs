@@ -105,8 +105,6 @@ impl Context<'_> {
             misplaced: 0,
             incident: None,
         };
-        // Mark a storage loss as doubtful if the host's pings may only be filtered.
-        memory.filtered_pings.update_and_mark(&mut case.host, timer);
         case.ceph_clients = ceph_witness::assess_sessions(&mut case, state, host_instances);
         case.is_gone = case.ceph_clients.has_no_session()
             && !case.host.responds()

@@ -561,7 +561,10 @@ fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 fn check_host_cannot_be_working(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     match verdict {
         Verdict::FailedPoweredOff => Ok(()),
-        Verdict::FailedStorage => check_storage_loss(case),
+        Verdict::FailedStorage if case.devices.sole_storage().is_some() => {
+            closed(Cause::NoPowerLevel)
+        }
+        Verdict::FailedStorage => Ok(()),
         Verdict::FailedDead | Verdict::Hung if case.host.is_agent_stopped => {
             closed(Cause::AgentStopped)
         }
@@ -569,17 +572,6 @@ fn check_host_cannot_be_working(case: &Case, verdict: Verdict) -> Result<(), Clo
         Verdict::Hung => check_hung(case),
         _ => check_suspected_duplicates(case),
     }
-}
-
-/// Fails if a host that has lost its storage has no power level, or if its pings may only be filtered.
-fn check_storage_loss(case: &Case) -> Result<(), Closed> {
-    if case.devices.sole_storage().is_some() {
-        return closed(Cause::NoPowerLevel);
-    }
-    if case.host.may_have_filtered_pings() {
-        return closed(Cause::PingsFiltered);
-    }
-    Ok(())
 }
 
 /// Fails if a host that looks dead may still be working: too few observers confirm the failure, it still has a Ceph

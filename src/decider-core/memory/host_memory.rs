@@ -15,7 +15,7 @@ use super::progress::{Checks, Evacuation, Release, Watchdog};
 use super::reads::Reads;
 use super::requests::Finished;
 use super::stopwatch::Stopwatch;
-use super::storage_loss::{FilteredPings, Losses};
+use super::storage_loss::Losses;
 use crate::{Action, Host, Outcome, Power};
 
 /// The volatile state of one host. Each part has private fields, so only its own operations change them.
@@ -31,8 +31,6 @@ pub(crate) struct HostMemory {
     pub(crate) unreachable: Stopwatch,
     /// When each of the host's storage backends was lost.
     pub(crate) losses: Losses,
-    /// Whether a storage loss may only be filtered pings.
-    pub(crate) filtered_pings: FilteredPings,
     /// The storage paths that are down or keep failing.
     pub(crate) faulty_paths: FaultyPaths,
     /// The latest result of each kind of read, such as the power state.

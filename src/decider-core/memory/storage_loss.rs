@@ -7,9 +7,8 @@
 //! a failed service counts only if `lost_storage` names its backend.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use crate::{Gateway, Guest, Host, ProbeResult, Storage, Timer, seconds};
+use crate::{Gateway, Guest, Host, Storage};
 use ha_model::UtcTime;
 use ha_model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
@@ -17,9 +16,6 @@ use ha_model::storage_probe::{
 
 /// Storage is lost after this many consecutive failed rounds.
 pub(crate) const LOST_ROUNDS: u32 = 3;
-
-/// How long observers may take to report that a host has left the storage network, or to count as silent.
-const OBSERVER_LAG: Duration = seconds(20);
 
 /// The time at which each storage backend of one host was lost.
 ///
@@ -113,19 +109,6 @@ impl Host {
         self.gateways
             .iter()
             .find(|gateway| gateway.is_shared_and_up() && !is_ping(&gateway.address))
-    }
-
-    /// Whether the apparent storage loss may only be a firewall that drops pings.
-    ///
-    /// That is suspected if nothing but pings is lost, while the host's readings or an observer's pings still cross the
-    /// storage network.
-    pub(crate) fn may_have_filtered_pings(&self) -> bool {
-        let Storage::Lost { is_doubtful, .. } = self.storage else {
-            return false;
-        };
-        let are_only_pings_lost = self.lost_storage.is_empty();
-        let answers_on_storage = self.probes.iter().any(|probe| probe.answers_on_storage);
-        is_doubtful || (are_only_pings_lost && answers_on_storage)
     }
 
     /// Whether the host reports a loss of storage that the guest needs. A guest whose disks are not reported is taken to
@@ -239,52 +222,6 @@ impl LostDisks<'_> {
         self.0
             .iter()
             .any(|lost| storage_probe::depends_on(disk, lost))
-    }
-}
-
-/// Remembers that a host's storage loss may only be filtered pings, so that the doubt does not end with the first step
-/// that lacks the evidence for it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct FilteredPings {
-    /// When there was last a reason to believe that the pings are only filtered.
-    suspected_at: Option<UtcTime>,
-}
-
-impl FilteredPings {
-    /// Sets `is_doubtful` in the host's storage loss until all observers have stopped contradicting the loss. An
-    /// observer contradicts it by reaching the host on the storage network.
-    pub(crate) fn update_and_mark(&mut self, host: &mut Host, timer: Timer) {
-        let may_be_filtered = host.may_have_filtered_pings();
-        let Storage::Lost {
-            since, is_doubtful, ..
-        } = &mut host.storage
-        else {
-            return;
-        };
-        // A doubt applies only to this loss, and only while nothing but pings is lost.
-        let is_doubt_older_than_loss = self.suspected_at.is_some_and(|at| at < *since);
-        if is_doubt_older_than_loss || !host.lost_storage.is_empty() {
-            self.suspected_at = None;
-        }
-
-        // Right after a real loss, an observer may still report that it reaches the host, because its report lags
-        // behind. A contradiction is therefore remembered only once the loss is `OBSERVER_LAG` old.
-        let is_suspicion_renewed = may_be_filtered && timer.age(*since) >= OBSERVER_LAG;
-        let has_silent_observer = host
-            .probes
-            .iter()
-            .any(|probe| probe.result == ProbeResult::Unknown);
-        // An observer that has fallen silent may still reach the host, so it keeps an existing doubt alive.
-        let is_kept_by_silence = has_silent_observer && self.suspected_at.is_some();
-        if is_suspicion_renewed || is_kept_by_silence {
-            self.suspected_at = Some(timer.now);
-        }
-
-        // The doubt ends once nothing has renewed it for `OBSERVER_LAG`.
-        match self.suspected_at {
-            Some(at) if timer.is_within(at, OBSERVER_LAG) => *is_doubtful = true,
-            _ => self.suspected_at = None,
-        }
     }
 }
 

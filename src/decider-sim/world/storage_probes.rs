@@ -67,6 +67,11 @@ impl StorageProbes {
         self.has_fault("loses", "ping")
     }
 
+    /// Whether the agent lets lost pings decide, although its storage works.
+    pub(crate) fn skips_veto(&self) -> bool {
+        self.faults.contains("skips-veto")
+    }
+
     /// Whether an injected fault makes any service or path probe fail.
     pub(crate) fn loses_a_service(&self) -> bool {
         self.probes
@@ -96,10 +101,8 @@ impl StorageProbes {
             if ping.is_lost && !reaches_shared_storage {
                 host.lost_storage.push(UNIDENTIFIED_STORAGE.to_owned());
             }
-            // A loss is doubtful if a ping filter could explain it, which does not apply to a failed probe.
-            let is_doubtful = false;
-            host.storage = lost_verdict(before, is_doubtful, now);
-        } else if reaches_shared_storage && !self.faults.contains("skips-veto") {
+            host.storage = lost_verdict(before, now);
+        } else if reaches_shared_storage && !self.skips_veto() {
             // A probe that reaches shared storage overrules the pings.
             host.storage = reachable_verdict(before, now);
         }
@@ -127,16 +130,12 @@ impl StorageProbes {
 }
 
 /// Returns the verdict `Lost`. If the storage was already lost `before`, that loss continues with one more failed poll.
-pub(super) fn lost_verdict(before: Storage, is_doubtful: bool, now: UtcTime) -> Storage {
+pub(super) fn lost_verdict(before: Storage, now: UtcTime) -> Storage {
     let (since, rounds) = match before {
         Storage::Lost { since, rounds, .. } => (since, rounds + 1),
         _ => (now, 1),
     };
-    Storage::Lost {
-        since,
-        rounds,
-        is_doubtful,
-    }
+    Storage::Lost { since, rounds }
 }
 
 /// Returns the verdict `Reachable`. If the storage was already reachable `before`, its start time is kept.

@@ -335,11 +335,9 @@ impl HostRows {
     fn storage(&self) -> Storage {
         match self.valid_storage_reading() {
             Some(up) if up.value == REACHABLE => Storage::Reachable { since: up.since },
-            Some(lost) if lost.value == UNREACHABLE => Storage::Lost {
+            Some(lost) if lost.value == UNREACHABLE && lost.is_fit_for_fencing => Storage::Lost {
                 since: lost.since,
                 rounds: u32::try_from(lost.rounds.max(0)).unwrap_or(u32::MAX),
-                // A loss is unfit for fencing if the host's readings still arrive over the storage network.
-                is_doubtful: !lost.is_fit_for_fencing,
             },
             _ => Storage::Unknown,
         }
@@ -356,7 +354,12 @@ impl HostRows {
                 && pollster.as_deref() == Some(&meters::STORAGE_CONNECTIVITY.name)
                 && reason.as_deref() == Some("only_probes_fail")
         };
-        self.storage() == Storage::Unknown && self.own.iter().any(is_that_failure)
+        // A loss is unfit for fencing if the host's readings still arrive over the storage network.
+        let is_loss_unfit = self
+            .valid_storage_reading()
+            .is_some_and(|reading| reading.value == UNREACHABLE && !reading.is_fit_for_fencing);
+        is_loss_unfit
+            || (self.storage() == Storage::Unknown && self.own.iter().any(is_that_failure))
     }
 
     /// Returns the storage that the host reports as lost.
@@ -380,12 +383,8 @@ impl HostRows {
     /// Returns one result for each observer that probes this host.
     fn probes(&self, topology: &Topology) -> Vec<Probe> {
         let ignores_pings = self.ignores_pings();
-        let has_lost_storage = matches!(self.storage(), Storage::Lost { .. });
         let mut probes = Vec::with_capacity(self.probes.len());
         for probe in &self.probes {
-            // A host that still answers on the storage network casts doubt on its own report of a loss.
-            let answers_on_storage = has_lost_storage
-                && self.has_storage_ping(&probe.observer, Ping::Answered, topology);
             let result = match classify_ping(probe) {
                 Ping::Answered => ProbeResult::Answers,
                 Ping::Unanswered if ignores_pings => ProbeResult::Unknown,
@@ -397,7 +396,6 @@ impl HostRows {
             };
             probes.push(Probe {
                 observer: probe.observer.clone(),
-                answers_on_storage,
                 result,
             });
         }
@@ -434,14 +432,9 @@ impl HostRows {
 
     /// Whether the observer has probed one of the host's storage network addresses and received no answer.
     pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
-        self.has_storage_ping(observer, Ping::Unanswered, topology)
-    }
-
-    /// Whether the observer has pinged one of the host's storage network addresses with this result.
-    fn has_storage_ping(&self, observer: &str, result: Ping, topology: &Topology) -> bool {
         self.networks
             .iter()
-            .filter(|probe| probe.observer == observer && classify_ping(probe) == result)
+            .filter(|probe| probe.observer == observer && classify_ping(probe) == Ping::Unanswered)
             .filter_map(|probe| parse_ip(probe.metadata.address.as_ref()))
             .any(|address| self.is_storage_address(address, topology))
     }

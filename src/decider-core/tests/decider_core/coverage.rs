@@ -46,7 +46,6 @@ fn healthy_host(_: &str) -> Host {
     let probe = |observer: &str| Probe {
         observer: observer.to_owned(),
         result: ProbeResult::Answers,
-        answers_on_storage: false,
     };
     Host {
         read_at: UtcTime::from_unix_micros(now().unix_micros() - 40_000_000),

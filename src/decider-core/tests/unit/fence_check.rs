@@ -49,7 +49,6 @@ fn probe(situation: &mut Situation, result: ProbeResult) {
     situation.case.host.probes.push(Probe {
         observer: "c2".to_owned(),
         result,
-        answers_on_storage: false,
     });
 }
 

@@ -206,7 +206,6 @@ impl Record {
                     probes.push(Probe {
                         observer: observer.clone(),
                         result: ProbeResult::Unknown,
-                        answers_on_storage: false,
                     });
                 }
             }
@@ -367,19 +366,19 @@ impl Record {
 
     /// Stores the result of the ping to the storage gateway, which is `gateways[0]`, and those of the other probes.
     fn measure_storage(&mut self, machine: &Machine, inputs: &TickInputs) {
-        // A gateway that filters pings makes the storage look lost although it works. `is_cut` is a real loss.
-        let is_doubtful = machine.faults.has(HostFault::GatewayFiltersPings);
         let is_cut = !inputs.is_storage_up || machine.faults.has(HostFault::StorageCut);
-        let is_lost = is_doubtful || is_cut || machine.storage_probes.loses_pings();
+        let is_ping_lost = machine.faults.has(HostFault::GatewayFiltersPings)
+            || machine.storage_probes.loses_pings();
         let before = self.evidence.storage;
-        self.evidence.do_only_probes_fail = machine.faults.has(HostFault::NoNewConnections);
-        let storage = if machine
-            .faults
-            .has_any(&[HostFault::StorageUnmeasured, HostFault::NoNewConnections])
-        {
+        // The agent sees traffic on its established connections to the storage.
+        let is_overruled = !is_cut && !machine.storage_probes.skips_veto();
+        self.evidence.do_only_probes_fail =
+            is_overruled && (is_ping_lost || machine.faults.has(HostFault::NoNewConnections));
+        let is_unmeasured = machine.faults.has(HostFault::StorageUnmeasured);
+        let storage = if is_unmeasured || self.evidence.do_only_probes_fail {
             Storage::Unknown
-        } else if is_lost {
-            lost_verdict(before, is_doubtful, inputs.clock)
+        } else if is_cut || is_ping_lost {
+            lost_verdict(before, inputs.clock)
         } else {
             reachable_verdict(before, inputs.clock)
         };
@@ -392,6 +391,7 @@ impl Record {
         machine
             .storage_probes
             .measure(&mut self.evidence, before, is_cut, inputs.clock);
+        self.evidence.do_only_probes_fail &= self.evidence.storage == Storage::Unknown;
     }
 
     /// Records the ping of one observer, whose index in `evidence.probes` is `index`.
@@ -411,9 +411,7 @@ impl Record {
         };
 
         let is_reported = inputs.is_collecting && observer.sends_readings();
-        let has_lost_storage = matches!(self.evidence.storage, Storage::Lost { .. });
         let probe = &mut self.evidence.probes[index];
-        probe.answers_on_storage = has_lost_storage && is_reported && ping.is_answered_on_storage;
 
         // After fewer than `DETECTION` missed pings, the previous result stands.
         let was_down = matches!(probe.result, ProbeResult::Down { .. });
@@ -436,7 +434,6 @@ impl Record {
 struct Ping {
     /// Whether the host has replied on any of them.
     is_answered: bool,
-    is_answered_on_storage: bool,
     /// Whether another address has replied on each of them. Otherwise the observer itself may be cut off.
     is_conclusive: bool,
 }
@@ -459,7 +456,6 @@ impl Ping {
         };
         Ping {
             is_answered: networks.iter().copied().any(target_replies_on),
-            is_answered_on_storage: target_replies_on(STORAGE),
             is_conclusive: networks.iter().copied().all(another_replies_on),
         }
     }

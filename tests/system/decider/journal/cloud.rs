@@ -89,7 +89,6 @@ impl Cloud {
             host.storage = Storage::Lost {
                 since: ago(40),
                 rounds: 40,
-                is_doubtful: false,
             };
         });
     }

@@ -39,14 +39,13 @@ on_both_engines!(
     duplicates_are_current_reports_of_running_guests,
     only_a_recorded_stop_ends_a_run,
     silence_requires_a_non_legacy_agent_and_a_listening_collector,
-    storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_network,
+    storage_is_not_lost_if_readings_still_arrive_over_the_storage_network,
     probe_results_account_for_aliases_subnets_and_ignored_pings,
     silence_counts_from_the_end_of_maintenance_or_an_announced_reboot,
     host_identity_comes_from_the_current_run_and_similar_names_are_a_conflict,
     pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute,
     guest_query_includes_reports_of_the_same_instances_from_other_hosts,
     only_guests_running_before_a_reboot_are_listed_as_interrupted,
-    probes_record_whether_a_host_answers_on_the_storage_network,
     the_next_pass_reads_a_change_of_novas_storage,
     a_shared_directory_is_unavailable_while_a_live_agent_cannot_confirm_it,
 );
@@ -117,9 +116,7 @@ async fn silence_requires_a_non_legacy_agent_and_a_listening_collector(scratch: 
     assert_eq!(fleet.hosts["steady-1"].heartbeat, Heartbeat::Alive);
 }
 
-async fn storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_network(
-    scratch: Scratch,
-) {
+async fn storage_is_not_lost_if_readings_still_arrive_over_the_storage_network(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     for name in ["cut", "filtered"] {
         let status = (format!("{name}/removed"), json!({"gateway": "removed"}));
@@ -151,16 +148,14 @@ async fn storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_netw
         );
     }
     fleet.run(4).await;
-    for (name, is_doubtful) in [("cut", false), ("filtered", true)] {
-        let (host, since, rounds) = (&fleet.hosts[name], at(3), 4);
-        assert_eq!(
-            host.storage,
-            Storage::Lost {
-                since,
-                rounds,
-                is_doubtful
-            }
-        );
+    let lost = Storage::Lost {
+        since: at(3),
+        rounds: 4,
+    };
+    for (name, storage) in [("cut", lost), ("filtered", Storage::Unknown)] {
+        let host = &fleet.hosts[name];
+        assert_eq!(host.storage, storage);
+        assert_eq!(host.do_only_probes_fail, name == "filtered");
         let gateways = host.gateways.iter().map(|it| (&*it.address, it.up_since));
         assert_eq!(Vec::from_iter(gateways), [(GATEWAY, None)]);
     }
@@ -520,21 +515,6 @@ async fn only_guests_running_before_a_reboot_are_listed_as_interrupted(scratch: 
     fleet.run(2).await;
     let list = evidence::guest_list(&fleet.database, "node").await.unwrap();
     assert!(list.interrupted.is_empty(), "{list:?}");
-}
-
-async fn probes_record_whether_a_host_answers_on_the_storage_network(scratch: Scratch) {
-    let mut fleet = Fleet::new(scratch, "").await;
-    for (host, addresses) in [
-        ("filtered", ["10.1.0.7", "10.2.0.7"].as_slice()),
-        ("cut", &["10.2.0.7"]),
-    ] {
-        let agent = fleet.node(host);
-        agent.set("storage_connectivity", host, 0.0, json!({}));
-        fleet.observer("ctl").probe(host, true, addresses);
-    }
-    fleet.run(3).await;
-    assert!(fleet.hosts["filtered"].probes[0].answers_on_storage);
-    assert!(!fleet.hosts["cut"].probes[0].answers_on_storage);
 }
 
 #[tokio::test]
