@@ -68,6 +68,10 @@ pub use self::data::states::*;
 use self::data::timer::{
     POWER_AGE_MAX, RETRY_PAUSE_MAX, Timer, backoff, between, retry_pause, seconds,
 };
+pub use self::data::waits::BOOT_TIME;
+use self::data::waits::{
+    BLOCKED_MAX, FOLLOWING_INTERVAL, ROUTINE_INTERVAL, URGENT_INTERVAL, WAIT_MAX,
+};
 pub use self::incident::next_command::NextCommand;
 pub use self::judge::case::{Case, CephClients, IncidentView, KdumpWait, NovaView};
 pub use self::judge::identity::is_same_uuid;

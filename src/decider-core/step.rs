@@ -22,6 +22,7 @@ use super::data::queue::QueueSearch;
 use super::data::records::Write;
 use super::data::sorted::seek;
 use super::data::timer::{Timer, seconds};
+use super::data::waits::ROUTINE_INTERVAL;
 use super::host::boots::BootChanges;
 use super::host_step;
 use super::host_step::Output;
@@ -35,9 +36,6 @@ use super::memory::requests::Finished;
 use super::memory::state::State;
 use super::report::{Event, EventKind, Report};
 use crate::Order;
-
-/// The interval between listings of Nova's services, unless a host requests a shorter interval.
-const IDLE_LISTING_INTERVAL: Duration = seconds(30);
 
 /// How soon a failed listing is repeated.
 const LISTING_RETRY: Duration = seconds(5);
@@ -78,7 +76,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     let mut output = Output {
         report: Report::default(),
         responses: Vec::new(),
-        listing_interval: IDLE_LISTING_INTERVAL,
+        listing_interval: ROUTINE_INTERVAL,
     };
     state.started_at.get_or_insert(now);
     let fleet_before = state.stored.fleet.clone();

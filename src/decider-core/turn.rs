@@ -26,7 +26,8 @@ use super::data::policy::Mode;
 use super::data::preflight::{Access, Samples};
 use super::data::records::{Closure, FleetRecord, Incident, Need};
 use super::data::states::{Ending, NeedCode, Phase};
-use super::data::timer::{POWER_AGE_MAX, Timer, retry_pause, seconds};
+use super::data::timer::{POWER_AGE_MAX, Timer, backoff, retry_pause, seconds};
+use super::data::waits::{FOLLOWING_INTERVAL, ROUTINE_INTERVAL, URGENT_INTERVAL};
 use super::judge::case::{Case, IncidentView};
 use super::judge::verdict::Finding;
 use super::memory::attempts::Attempt;
@@ -48,18 +49,10 @@ const ROUTINE_READS_MAX: usize = 8;
 const URGENT_READS_MAX: usize = 32;
 
 /// Maximum age of a Nova response on which an effect may be based.
-const NOVA_AGE_MAX: Duration = seconds(10);
-
-/// The interval between permission tests while all permissions are granted.
-const RIGHTS_GRANTED_INTERVAL: Duration = seconds(30);
-/// The interval between permission tests while some permission is not granted.
-const RIGHTS_DENIED_INTERVAL: Duration = seconds(10);
+pub(super) const NOVA_AGE_MAX: Duration = seconds(10);
 
 /// How long the result of a permission test is valid.
-const RIGHTS_AGE_MAX: Duration = RIGHTS_GRANTED_INTERVAL.saturating_mul(2);
-
-/// The polling interval of urgent reads, whose results an effect is waiting for.
-const URGENT_INTERVAL: Duration = seconds(2);
+const RIGHTS_AGE_MAX: Duration = ROUTINE_INTERVAL.saturating_mul(2);
 
 /// The polling interval and priority of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +66,12 @@ pub(super) enum Pace {
 
 impl Pace {
     pub(super) const URGENT: Pace = Pace::Urgent(URGENT_INTERVAL);
+    pub(super) const ROUTINE: Pace = Pace::Routine(ROUTINE_INTERVAL);
+
+    /// The pace for something that began `age` ago. It slows down, but keeps the readings fresh enough to act on.
+    pub(super) fn following(age: Duration) -> Pace {
+        Pace::Urgent(backoff(age).min(FOLLOWING_INTERVAL))
+    }
 
     fn interval(self) -> Duration {
         let (Pace::Routine(interval) | Pace::Urgent(interval)) = self;
@@ -554,9 +553,9 @@ impl<'a> Turn<'a> {
         let interval = if has_untested_right {
             URGENT_INTERVAL
         } else if are_all_granted {
-            RIGHTS_GRANTED_INTERVAL
+            ROUTINE_INTERVAL
         } else {
-            RIGHTS_DENIED_INTERVAL
+            FOLLOWING_INTERVAL
         };
         if self.is_due(self.memory.reads.rights(), Pace::Routine(interval)) {
             self.check_rights();
@@ -588,7 +587,7 @@ impl<'a> Turn<'a> {
     /// failed in the grace period. The fence does not wait for the result.
     pub(super) fn refresh_rights(&mut self) {
         if let Some(test) = self.memory.reads.rights()
-            && self.timer.age(test.at) >= RIGHTS_DENIED_INTERVAL
+            && self.timer.age(test.at) >= FOLLOWING_INTERVAL
         {
             self.check_rights();
         }

@@ -1,7 +1,6 @@
 //! Decides which guests of one host should run and are down.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use ha_model::{UtcTime, is_same_host};
 
@@ -11,9 +10,6 @@ use crate::{
     Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX, Server, Service, Storage,
     Survey, Timer,
 };
-
-/// A guest that stopped without a crash earlier than this is taken to be unwanted, unless its alarm is still open.
-const STOP_AGE_MAX: Duration = INTERRUPTION_AGE_MAX;
 
 /// What has been read about one host.
 pub(super) struct Evidence<'a> {
@@ -186,7 +182,7 @@ impl Evidence<'_> {
     }
 
     fn is_recent(&self, time: Option<UtcTime>) -> bool {
-        time.is_some_and(|at| self.timer.is_within(at, STOP_AGE_MAX))
+        time.is_some_and(|at| self.timer.is_within(at, INTERRUPTION_AGE_MAX))
     }
 
     fn is_resident(&self, server: &Server) -> bool {

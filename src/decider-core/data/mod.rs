@@ -20,3 +20,4 @@ pub(super) mod sorted;
 pub(super) mod states;
 pub(super) mod timer;
 mod transitions;
+pub(crate) mod waits;

@@ -15,22 +15,14 @@
 //! `note_wait` records why nothing happens yet, and `raise_need` asks an operator for help. Both last for that step
 //! only.
 
-use std::time::Duration;
-
 use super::migrating::Occupancy;
 use super::{degradation, drain_plan, migrating};
 use crate::host::{observing, wanted};
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode, NeedCode, Phase,
-    Verdict, name_list, seconds,
+    Action, BLOCKED_MAX, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode,
+    NeedCode, Phase, ROUTINE_INTERVAL, Verdict, name_list,
 };
-
-/// How often a drained host is checked for guests.
-const DRAINED_CHECK_INTERVAL: Duration = seconds(30);
-
-/// An operator is notified if disabling the host's Nova service, or starting its maintenance, takes this long.
-const STALLED_AFTER: Duration = seconds(120);
 
 /// The reason that is reported if `would_exceed_limit` holds.
 const LIMIT_EXCEEDED: &str = "too many hosts of the cluster are drained or have failed";
@@ -229,7 +221,7 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
         return;
     }
 
-    let is_overdue = turn.timer.age(incident.changed_at()) >= STALLED_AFTER && turn.may_act();
+    let is_overdue = turn.timer.age(incident.changed_at()) >= BLOCKED_MAX && turn.may_act();
     // Move nothing until Nova shows the service as disabled, or the scheduler could put new instances on the host.
     let may_receive_instances = turn
         .service()
@@ -289,8 +281,8 @@ fn advance_drained(turn: &mut Turn<'_>, incident: &mut Incident) {
         .reads
         .guests()
         .map_or(incident.phase_since, |list| list.at);
-    if turn.timer.age(listed_at) >= DRAINED_CHECK_INTERVAL {
-        turn.send_read(Action::ListGuests, Pace::Routine(DRAINED_CHECK_INTERVAL));
+    if turn.timer.age(listed_at) >= ROUTINE_INTERVAL {
+        turn.send_read(Action::ListGuests, Pace::ROUTINE);
     }
     let has_active_guest = turn.guests_since(incident.phase_since).is_some_and(|list| {
         list.guests
@@ -312,7 +304,7 @@ fn report_starts_on_down_host(turn: &mut Turn<'_>, incident: &Incident) {
     if !has_any_stayed {
         return;
     }
-    turn.poll_survey(Pace::Routine(DRAINED_CHECK_INTERVAL));
+    turn.poll_survey(Pace::ROUTINE);
     let Some(host_instances) = turn.host_instances() else {
         return;
     };

@@ -21,24 +21,19 @@ use std::time::Duration;
 use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
+use crate::guests::instances::LOST_AFTER;
 use crate::guests::{connections, evacuating, instances, placement};
 use crate::ledger;
 use crate::memory::reads::Reads;
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
-    Server, Timer, backoff, name_list, retry_pause, seconds,
+    Action, BLOCKED_MAX, Guest, Hold, Incident, Instance, InstanceState as State, Migration,
+    NeedCode, Phase, Server, Timer, name_list, retry_pause, seconds,
 };
-
-/// A request counts as lost, and is repeated, if Nova has no record of it after this long.
-const LOST_REQUEST_TIMEOUT: Duration = seconds(60);
 
 /// Maximum number of retries of a failed migration.
 const RETRIES_MAX: u32 = 3;
-
-/// An operator is notified if nothing has changed for this long.
-const STALLED_AFTER: Duration = seconds(120);
 
 /// An operator is notified if one migration has run for this long.
 pub(crate) const MOVING_MAX: Duration = seconds(30 * 60);
@@ -52,9 +47,6 @@ const COLD_SURVEY_AGE_MAX: Duration = seconds(1);
 
 /// The drain stops giving way to another host's failover once that has been in one phase for this long.
 const FAILOVER_WAIT_MAX: Duration = seconds(600);
-
-/// The longest pause between surveys. It is just under the age at which a survey becomes too old to act on.
-const SURVEY_INTERVAL_MAX: Duration = seconds(9);
 
 /// Whether a host that is being drained still has guests.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,7 +78,7 @@ pub(crate) fn advance(
 
     // The longer nothing has changed, the less often Nova is asked.
     let unchanged_for = turn.timer.age(incident.changed_at());
-    let pace = Pace::Urgent(backoff(unchanged_for).min(SURVEY_INTERVAL_MAX));
+    let pace = Pace::following(unchanged_for);
     ledger::poll_survey(turn, Some(incident), pace);
     if occupancy != Occupancy::Empty {
         report_stall(turn, incident, unchanged_for);
@@ -302,8 +294,8 @@ impl Instance {
         // The records with an ID up to `migration_floor` existed before the request.
         let newest = host_instances.last_migration_of(&server.id);
         let Some(migration) = newest.filter(|migration| migration.id > self.migration_floor) else {
-            let is_lost = server.task_state.is_none()
-                && timer.observed_for(self.since) >= LOST_REQUEST_TIMEOUT;
+            let is_lost =
+                server.task_state.is_none() && timer.observed_for(self.since) >= LOST_AFTER;
             if !is_lost {
                 return None;
             }
@@ -507,7 +499,7 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, unchanged_for: Duratio
         unchanged_for >= MOVING_MAX
     } else {
         let are_all_given_up = !remaining.is_empty() && remaining.iter().all(is_given_up);
-        are_all_given_up || unchanged_for >= STALLED_AFTER
+        are_all_given_up || unchanged_for >= BLOCKED_MAX
     };
     if !is_stalled || !turn.may_act() {
         return;

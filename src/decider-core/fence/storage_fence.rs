@@ -23,8 +23,8 @@ use crate::survey::disks::{unfenced_disk, unfenced_instance};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Blocklist, Case, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
-    POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
+    Action, Blocklist, Case, Cause, CephCluster, EventKind, FOLLOWING_INTERVAL, FencedBy, Hold,
+    Incident, NeedCode, POWER_AGE_MAX, Phase, StorageLevel, URGENT_INTERVAL, backoff, seconds,
 };
 
 /// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the
@@ -33,12 +33,6 @@ const DAEMON_WAIT: Duration = seconds(30);
 
 /// How often the entries of a host that is also off are read, and added again if they are missing.
 const WHILE_OFF_INTERVAL: Duration = seconds(60);
-
-/// How often the blocklist is read while an instance is ready to be evacuated. Each request needs a fresh reading.
-const EVACUATING_INTERVAL: Duration = seconds(2);
-
-/// The shortest pause between two readings of the blocklist while no instance is ready to be evacuated.
-const IDLE_INTERVAL_MIN: Duration = seconds(10);
 
 /// Why the storage level has failed to fence the host.
 ///
@@ -392,9 +386,9 @@ pub(crate) fn watch_entries(turn: &mut Turn<'_>, incident: &Incident) {
     let has_instance_ready_to_evacuate =
         incident.any_instance(|instance| instance.is_planned_without_hold());
     let interval = if has_instance_ready_to_evacuate {
-        EVACUATING_INTERVAL
+        URGENT_INTERVAL
     } else {
-        backoff(turn.timer.age(incident.changed_at())).max(IDLE_INTERVAL_MIN)
+        backoff(turn.timer.age(incident.changed_at())).max(FOLLOWING_INTERVAL)
     };
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::instances::LOST_AFTER;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{Incident, Instance, InstanceState as State, Timer, seconds};
@@ -31,9 +32,6 @@ const SLOW_AFTER: Duration = seconds(30);
 
 /// How long a refused request keeps its slot, so that an overloaded Nova is not offered every instance in turn.
 const REFUSAL_TIME: Duration = seconds(3);
-
-/// An evacuation older than this frees its slot, since Nova may have lost it.
-pub(crate) const SLOT_TIME_MAX: Duration = seconds(120);
 
 /// Returns how many more evacuations the incident may request now.
 ///
@@ -118,7 +116,7 @@ fn healthy_targets(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> usize 
 /// Counts of evacuations.
 #[derive(Default)]
 struct Load {
-    /// The evacuations that are requested or moving, and younger than `SLOT_TIME_MAX`.
+    /// The evacuations that are requested or moving, and younger than `LOST_AFTER`.
     in_progress: usize,
     /// Those in progress that Nova's API has not answered.
     unanswered: usize,
@@ -158,7 +156,7 @@ impl Load {
         if !timer.is_within(instance.since, SLOW_AFTER) {
             self.slow_or_unsuccessful += 1;
         }
-        if !timer.is_within(instance.since, SLOT_TIME_MAX) {
+        if !timer.is_within(instance.since, LOST_AFTER) {
             return;
         }
         self.in_progress += 1;

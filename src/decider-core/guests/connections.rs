@@ -10,20 +10,16 @@
 //! reading or the repair that it has requested has been answered. Data is *hidden* if the decider lacks the permission
 //! to read it, and *unavailable* if the read has failed.
 
-use std::time::Duration;
-
 use ha_model::is_same_host;
 
 use crate::memory::attempts::Attempt;
 use crate::survey::host_instances::HostInstances;
+use crate::turn::NOVA_AGE_MAX;
 use crate::turn::Turn;
 use crate::{
     Action, Attachment, AttachmentState, ConnectionQuery, Connections, FailureKind, Goal, Incident,
-    Instance, InstanceState, Lookup, Migration, Phase, Port, Server, backoff, seconds,
+    Instance, InstanceState, Lookup, Migration, Phase, Port, Server, backoff,
 };
-
-/// Maximum age of a reading on which a request may be based.
-const READING_AGE_MAX: Duration = seconds(10);
 
 /// Maximum number of instances in one read, which must end within `api_timeout`. The others follow in later ones.
 const QUERIES_MAX: usize = 16;
@@ -412,7 +408,7 @@ pub(crate) fn watch_waiting_instances(turn: &mut Turn<'_>, incident: &Incident) 
             && !instance.is_in_flight()
             && !can_start_at_home(turn, id);
         let read_at = turn.memory.reads.connections(id).map(|reading| reading.at);
-        let interval = backoff(turn.timer.age(instance.since)).max(READING_AGE_MAX);
+        let interval = backoff(turn.timer.age(instance.since)).max(NOVA_AGE_MAX);
         let waits_for_volumes =
             may_be_stranded || volume_obstacle(turn, server, Some(instance)).is_some();
         if waits_for_volumes && turn.timer.is_due(read_at, interval) {
@@ -537,7 +533,7 @@ fn latest_connections<'a>(turn: &'a Turn<'_>, id: &str) -> Option<&'a Connection
 /// Whether the instance's ports and volumes were read recently enough to act on.
 pub(crate) fn is_reading_recent(turn: &Turn<'_>, server: &Server) -> bool {
     let finished = turn.memory.reads.connections(&server.id);
-    finished.is_some_and(|read| turn.timer.age(read.at) <= READING_AGE_MAX)
+    finished.is_some_and(|read| turn.timer.age(read.at) <= NOVA_AGE_MAX)
 }
 
 /// Returns the latest reading. Asks for another if that is not current, once no repair is running.

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::progress::{BLOCKED_MAX, Progress};
+use super::progress::Progress;
 use super::reconciler;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Crash, Entry, EventKind, Goal, Incident, Server, backoff};
+use crate::{BLOCKED_MAX, Crash, Entry, EventKind, Goal, Incident, Server, backoff};
 
 /// Enters the new crashes in the host's ledger.
 pub(crate) fn record_new(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::budget::SLOT_TIME_MAX;
 use super::connections::Preparation;
+use super::instances::LOST_AFTER;
 use super::lost::Repeat;
 use super::placement::{Destination, Room};
 use super::{budget, connections, guard, lost, placement};
@@ -24,9 +24,6 @@ use crate::{
     Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
     Timer, between, seconds,
 };
-
-/// Maximum time that a server group member waits for the evacuation of another member.
-const GROUP_WAIT_MAX: Duration = seconds(100);
 
 /// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
 const REPEATS_MAX: usize = 2;
@@ -375,7 +372,7 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         && others.any(|other| {
             other.is_in_flight()
                 && other.group == instance.group
-                && turn.timer.age(other.since) < GROUP_WAIT_MAX
+                && turn.timer.age(other.since) < LOST_AFTER
         })
 }
 
@@ -465,6 +462,6 @@ impl Instance {
         }
         let is_unscheduled = self.state == State::Requested
             || (self.state == State::Moving && self.target.is_none());
-        (is_unscheduled || self.will_be_retried()) && timer.is_within(self.since, SLOT_TIME_MAX)
+        (is_unscheduled || self.will_be_retried()) && timer.is_within(self.since, LOST_AFTER)
     }
 }

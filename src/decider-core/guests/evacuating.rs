@@ -16,8 +16,8 @@ use crate::memory::reads::Reads;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase,
-    RiskKind, Server, backoff, between, seconds,
+    Action, Entry, FOLLOWING_INTERVAL, FencedBy, Goal, Hold, Incident, Instance,
+    InstanceState as State, Phase, RiskKind, Server, URGENT_INTERVAL, backoff, between, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -27,16 +27,6 @@ const UNCONFIRMED_MAX: Duration = seconds(90);
 /// Evacuations in progress are polled every 1 to 3 s until nothing has changed for this long. The period is longer than
 /// `LOST_AFTER`, so that the reset of a lost evacuation still falls into it.
 const FAST_POLL_PERIOD: Duration = seconds(150);
-
-/// How often recovered guests are checked once all instances are settled.
-const REVIEW_INTERVAL: Duration = seconds(15);
-/// How often the host is surveyed after that. An owner may start an instance that has stayed there.
-const IDLE_INTERVAL: Duration = seconds(60);
-
-/// The shortest pause between two readings of the fence device while the evacuation is busy.
-const BUSY_POWER_INTERVAL_MIN: Duration = seconds(2);
-/// The shortest pause between two readings of the fence device once the evacuation is idle.
-const IDLE_POWER_INTERVAL_MIN: Duration = seconds(10);
 
 /// Takes one step of the evacuation: follows Nova's records, sends the next requests, and schedules the next reads.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -155,13 +145,8 @@ impl Activity {
 /// Requests the readings of Nova on which the next evacuations depend.
 fn poll_nova(turn: &mut Turn<'_>, incident: &Incident, activity: &Activity) {
     if activity.is_idle && turn.memory.reads.survey().is_some() {
-        let is_reviewing = incident.any_instance(|instance| instance.is_under_review(turn.timer));
-        let idle_interval = if is_reviewing {
-            REVIEW_INTERVAL
-        } else {
-            IDLE_INTERVAL
-        };
-        ledger::poll_survey(turn, Some(incident), Pace::Routine(idle_interval));
+        // A recovered guest may fail, and an owner may start an instance that has stayed on the host.
+        ledger::poll_survey(turn, Some(incident), Pace::ROUTINE);
     } else {
         turn.poll_services(Pace::Routine(backoff(activity.unchanged_for)));
         ledger::poll_survey(turn, Some(incident), Pace::Urgent(activity.interval));
@@ -176,9 +161,9 @@ fn reconfirm_or_repeat_fence(turn: &mut Turn<'_>, incident: &mut Incident, activ
         return;
     };
     let pace = if activity.is_idle {
-        Pace::Routine(activity.interval.max(IDLE_POWER_INTERVAL_MIN))
+        Pace::Routine(activity.interval.max(FOLLOWING_INTERVAL))
     } else {
-        Pace::Urgent(activity.interval.max(BUSY_POWER_INTERVAL_MIN))
+        Pace::Urgent(activity.interval.max(URGENT_INTERVAL))
     };
     turn.poll_power(&level, pace);
     let has_waited_too_long =

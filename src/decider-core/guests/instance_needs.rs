@@ -7,19 +7,9 @@ use ha_model::UtcTime;
 
 use crate::turn::Turn;
 use crate::{
-    Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, RiskKind, between,
-    name_list, seconds,
+    BLOCKED_MAX, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, RiskKind,
+    WAIT_MAX, between, name_list,
 };
-
-/// An instance is escalated to an operator after it has been blocked for this long.
-const BLOCKED_MAX: Duration = seconds(120);
-
-/// How long a failed evacuation waits for the target's agent to show that a retry is safe. It is then escalated to an
-/// operator. The value equals three of the agent's poll intervals.
-const RETRY_WAIT_MAX: Duration = seconds(90);
-
-/// How long the target's agent may take to report the disks of a moved instance.
-const DISKS_WAIT_MAX: Duration = seconds(300);
 
 /// Raises one need for each kind of problem among the instances that the incident waits for.
 pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
@@ -145,13 +135,13 @@ fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<Need
     match instance.state {
         State::Planned => need_code_while_planned(instance, time_in_state, is_stalled),
         State::Moving if instance.is_stuck(now) => Some(NeedCode::InstanceBlocked),
-        State::Moved if time_in_state >= DISKS_WAIT_MAX && !instance.are_disks_accepted => {
+        State::Moved if time_in_state >= WAIT_MAX && !instance.are_disks_accepted => {
             Some(NeedCode::NotRunning)
         }
         State::NoCapacity => Some(NeedCode::NoCapacity),
         State::Refused => Some(NeedCode::NovaRefuses),
         State::Unanswered => Some(NeedCode::EvacuationUnanswered),
-        State::Failed if !instance.will_be_retried() || time_in_state >= RETRY_WAIT_MAX => {
+        State::Failed if !instance.will_be_retried() || time_in_state >= BLOCKED_MAX => {
             Some(NeedCode::EvacuationFailed)
         }
         State::DiskReplaced if !instance.are_disks_accepted => Some(NeedCode::DiskReplaced),

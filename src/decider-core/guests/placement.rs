@@ -17,8 +17,6 @@ use crate::{Action, Host, Incident, Instance, Resources, Server, Storage, second
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
 const DOWN_WITHIN: Duration = seconds(90);
-/// How often the hosts' free resources are read from Placement.
-const ROOM_INTERVAL: Duration = seconds(30);
 
 /// Where an evacuation goes.
 pub(crate) enum Destination {
@@ -112,7 +110,7 @@ pub(crate) fn poll_for_room(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Room {
-    let pace = Pace::Routine(ROOM_INTERVAL);
+    let pace = Pace::ROUTINE;
     if turn.is_due(turn.memory.reads.room(), pace) {
         turn.send_read(Action::MeasureRoom, pace);
     }

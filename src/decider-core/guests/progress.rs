@@ -2,13 +2,8 @@
 
 use std::time::Duration;
 
-use crate::seconds;
-
-/// How long a guest may be blocked before an operator is notified.
-pub(super) const BLOCKED_MAX: Duration = seconds(120);
-
-/// How long a guest may take to run before an operator is notified.
-const WAIT_MAX: Duration = seconds(300);
+use crate::BLOCKED_MAX;
+use crate::WAIT_MAX;
 
 /// How far a guest is from its goal. The text of a variant gives the reason, and must not change from step to step.
 pub(super) enum Progress {

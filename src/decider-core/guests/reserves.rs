@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::memory::targets;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service, backoff,
-    between, seconds,
+    Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service, between,
+    seconds,
 };
 
 /// The scheduler may reject a host for this long after Nova first lists it as enabled.
@@ -19,9 +19,6 @@ const SCHEDULER_LAG: Duration = seconds(5);
 
 /// How long Nova may take to enable a reserved host before the next one is tried.
 const ENABLE_TIMEOUT: Duration = seconds(60);
-
-/// The longest pause between two listings of Nova's services while a reserved host is being enabled or disabled.
-const LISTING_INTERVAL_MAX: Duration = seconds(9);
 
 impl Reserve {
     /// Whether this reserved host is enabled, and the instance has had no chance to land on it. That is so if the
@@ -148,7 +145,7 @@ fn advance_reserve(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reser
 
     // The host has yet to be enabled, or is no longer needed. Both take a fresh listing.
     let age = turn.timer.age(reserve.requested_at);
-    turn.poll_services(Pace::Urgent(backoff(age).min(LISTING_INTERVAL_MAX)));
+    turn.poll_services(Pace::following(age));
     if !is_listing_fresh(turn) {
         return;
     }

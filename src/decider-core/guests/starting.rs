@@ -15,6 +15,7 @@ use super::connections::Check;
 use super::progress::Progress;
 use super::{connections, guard};
 use crate::survey::host_instances::HostInstances;
+use crate::turn::NOVA_AGE_MAX;
 use crate::turn::Turn;
 use crate::{
     Action, Entry, Goal, Guest, Incident, Mode, RETRY_PAUSE_MAX, Right, Server, Storage, Timer,
@@ -29,9 +30,6 @@ const REBOOT_RETRY: Duration = seconds(60);
 
 /// How long Nova has to mark a guest as stopped. It may look for stopped guests only every ten minutes.
 const POWER_SYNC_WAIT: Duration = seconds(30);
-
-/// Maximum age of the test of the rights on which a hard reboot is based.
-const RIGHTS_AGE_MAX: Duration = seconds(10);
 
 /// What is known about a guest that is down.
 struct DownGuest<'a> {
@@ -445,7 +443,7 @@ fn check_reboot_rights(
         return Ok(());
     }
     let last_test = turn.memory.reads.rights();
-    let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= RIGHTS_AGE_MAX);
+    let is_test_recent = last_test.is_some_and(|test| turn.timer.age(test.at) <= NOVA_AGE_MAX);
     if !is_test_recent {
         turn.check_rights();
     }

@@ -9,10 +9,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use crate::turn::Turn;
-use crate::{Entry, Goal, Incident, Mode, NeedCode, Phase, Verdict, seconds};
-
-/// An incident is escalated to an operator if its host has been down for this long without being fenced.
-pub(crate) const UNFENCED_MAX: Duration = seconds(300);
+use crate::{Entry, Goal, Incident, Mode, NeedCode, Phase, Verdict, WAIT_MAX};
 
 impl Turn<'_> {
     /// Whether the host has failed, or may run guests that belong on another host.
@@ -32,7 +29,7 @@ impl Turn<'_> {
             return false;
         }
         let is_long_unreachable =
-            !case.host.answers_pings() && self.is_overdue_for_escalation(UNFENCED_MAX);
+            !case.host.answers_pings() && self.is_overdue_for_escalation(WAIT_MAX);
         is_long_unreachable || self.may_be_hung()
     }
 

@@ -20,9 +20,6 @@ const LOG_AFTER: Duration = seconds(10);
 /// The pause between two waits for a kdump notice.
 const KDUMP_PAUSE: Duration = seconds(5);
 
-/// How often a healthy host is surveyed while Nova would evacuate it.
-const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
-
 /// Remembers this step's verdict and the state of the host's Nova service, and journals a change of the verdict.
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict = turn.finding.verdict;
@@ -110,7 +107,7 @@ fn watch_untroubled_host(turn: &mut Turn<'_>) {
     // is surveyed regularly, so that the decider notices if a guest is started a second time elsewhere.
     let was_service_down = turn.memory.observed.service_down_at().is_some();
     if was_service_down && turn.case.host.excuse.is_none() {
-        turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
+        turn.poll_survey(Pace::ROUTINE);
     }
     if turn.case.host.is_late() {
         read_ahead_for_late_host(turn);

@@ -19,10 +19,7 @@ use std::time::Duration;
 
 use crate::memory::services::disabled_reason;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Guest, Incident, NeedCode, Phase, Storage, between, seconds};
-
-/// How long Nova may take to force the service down before an operator is notified.
-const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
+use crate::{Action, BLOCKED_MAX, Guest, Incident, NeedCode, Phase, Storage, between, seconds};
 
 /// An earlier leader's drain is outdated if its host is enabled and nothing has happened for this long.
 const OUTDATED_AFTER: Duration = seconds(300);
@@ -231,9 +228,9 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     false
 }
 
-/// Notifies an operator if the service is still not forced down after `FORCE_DOWN_TIMEOUT`.
+/// Notifies an operator if the service is still not forced down after `BLOCKED_MAX`.
 fn report_overdue_force_down(turn: &mut Turn<'_>, incident: &Incident) {
-    let is_overdue = turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT;
+    let is_overdue = turn.timer.age(incident.phase_since) >= BLOCKED_MAX;
     let has_asked_nova = turn.services.last_attempt.is_some();
     if is_overdue && has_asked_nova && turn.may_act() {
         let message = match turn.service() {

@@ -3,19 +3,15 @@
 //! [`update`] stores the answer in the incident. The automatic return, `recover`, the suggested commands, `coverage`
 //! and the blocklist all read it there. A risk ends on evidence, never because time has passed.
 
-use std::time::Duration;
-
 use super::{queued, shared_directory};
 use crate::fence::storage_fence;
 use crate::guests::{connections, guard, lost};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    BootRisk, Guest, Incident, Instance, InstanceState, NeedCode, Phase, RiskKind, between, seconds,
+    BLOCKED_MAX, BootRisk, Guest, Incident, Instance, InstanceState, NeedCode, Phase, RiskKind,
+    between,
 };
-
-/// How long a risk that can end by itself may last before an operator is notified.
-const RISK_MAX: Duration = seconds(120);
 
 /// Stores the risks of the host's boot in the incident. While Nova does not answer, the last ones stand.
 pub(crate) fn update(turn: &Turn<'_>, incident: &mut Incident) {
@@ -74,7 +70,7 @@ pub(crate) fn contain(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     shared_directory::report_hazard(turn, incident);
 
-    let has_lasted = between(incident.changed_at(), turn.timer.now) >= RISK_MAX;
+    let has_lasted = between(incident.changed_at(), turn.timer.now) >= BLOCKED_MAX;
     for risk in incident.boot_risks.iter().flatten() {
         // Someone may switch the host on at any time, so a queued request is notified at once.
         let needs_operator = has_lasted || risk.kind == RiskKind::QueuedRequest;

@@ -14,10 +14,11 @@ use crate::guests::placement::Room;
 use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Goal, Hold, Incident, Instance, InstanceState, Power, RiskKind, Server, seconds};
+use crate::{
+    FOLLOWING_INTERVAL, Goal, Hold, Incident, Instance, InstanceState, Power, RiskKind, Server,
+    seconds,
+};
 
-/// How often the power state of a silent, booting host is read.
-const POWER_INTERVAL: Duration = seconds(10);
 /// How long a BMC may still report off after it has accepted `on`.
 const POWER_ON_LAG: Duration = seconds(30);
 /// The boot time grows for this many attempts. After them, a host whose guests can run nowhere else is left on.
@@ -69,7 +70,7 @@ fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<Strin
         return None;
     }
     let level = turn.case.levels().next()?.clone();
-    turn.poll_power(&level, Pace::Urgent(POWER_INTERVAL));
+    turn.poll_power(&level, Pace::Urgent(FOLLOWING_INTERVAL));
     let are_all_levels_switched_on = incident.levels_off.is_empty();
     let switched_on_at = turn.memory.attempts.switched_on_at();
     let may_bmc_lag = switched_on_at.is_some_and(|at| turn.timer.age(at) < POWER_ON_LAG);

@@ -18,15 +18,12 @@ use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Case, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
-    Incident, Mode, Phase, Response, Right, Server, Verdict, name_list, seconds,
+    Action, BLOCKED_MAX, Case, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind,
+    Gate, GateReport, Incident, Mode, Phase, Response, Right, Server, Verdict, name_list, seconds,
 };
 
 /// How long the check results are kept until the command is sent again.
 pub(crate) const CHECKS_KEPT: Duration = seconds(120);
-
-/// How long a drill waits for Nova to disable the service.
-const PREPARE_TIMEOUT: Duration = seconds(120);
 
 /// The reason that is journalled when a drill enters `fencing`.
 const FENCING_REASON: &str = "the host is closed to new instances";
@@ -362,7 +359,7 @@ fn check_all_are_chosen(
 /// has arrived on the host.
 pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
     turn.poll_services(Pace::URGENT);
-    if turn.timer.observed_for(incident.phase_since) >= PREPARE_TIMEOUT {
+    if turn.timer.observed_for(incident.phase_since) >= BLOCKED_MAX {
         let why = "the host or Nova was not ready in time";
         turn.abort_drill(incident, why.to_owned());
         return;

@@ -13,15 +13,12 @@ use crate::host::observing;
 use crate::ledger;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Assessment, Cause, CephClients, Ending, EventKind, Gate, GateReport, Incident, Mode, NeedCode,
-    Opener, Phase, Power, Verdict, between, seconds,
+    Assessment, BLOCKED_MAX, Cause, CephClients, Ending, EventKind, Gate, GateReport, Incident,
+    Mode, NeedCode, Opener, Phase, Power, Verdict, between, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
 const REPORT_GATES_AFTER: Duration = seconds(5);
-
-/// Delay after which an incident is escalated to an operator if OpenStack is still unavailable.
-const OPENSTACK_WAIT: Duration = seconds(30);
 
 /// How long before the end of the grace period a storage fence is prepared.
 const READ_AHEAD_SECONDS: u64 = 2;
@@ -252,7 +249,7 @@ fn raise_need_for_remedy(
         return;
     }
     let is_openstack_overdue =
-        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
+        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= BLOCKED_MAX;
     match cause {
         Cause::OpenStackUnavailable if is_openstack_overdue => {
             let message = format!(

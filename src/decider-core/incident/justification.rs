@@ -10,23 +10,15 @@
 //! - It was fenced before, and runs again. Then it is fenced only if it might write to the disks of a guest that has
 //!   been evacuated, or might execute an outdated request from its message queue.
 
-use std::time::Duration;
-
 use super::{boot_risks, failed, power};
 use crate::fence::{fencing, storage_fence};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Assessment, Cause, Guest, Host, Incident, InstanceState, NeedCode, Opener, Phase,
-    RiskKind, Service, Verdict, seconds,
+    Action, Assessment, BLOCKED_MAX, Cause, Guest, Host, Incident, InstanceState, NeedCode, Opener,
+    Phase, ROUTINE_INTERVAL, RiskKind, Service, Verdict,
 };
-
-/// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
-const NOVA_WAIT: Duration = seconds(30);
-
-/// How often Nova is read while the decider may not act, for example because of the stop file.
-const SUSPENDED_POLL_INTERVAL: Duration = seconds(30);
 
 /// What becomes of the fence in this step.
 enum Decision {
@@ -138,7 +130,7 @@ fn decide_repeated_fence(turn: &mut Turn<'_>, incident: &mut Incident) -> Decisi
     let pace = if turn.may_act() {
         Pace::URGENT
     } else {
-        Pace::Urgent(SUSPENDED_POLL_INTERVAL)
+        Pace::Urgent(ROUTINE_INTERVAL)
     };
     turn.poll_services(pace);
     ledger::poll_survey(turn, Some(incident), pace);
@@ -271,7 +263,7 @@ fn decide_without_nova(turn: &mut Turn<'_>, incident: &Incident) -> Decision {
     if does_guest_list_show_danger(turn, incident) {
         return Decision::Proceed;
     }
-    if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
+    if turn.timer.age(incident.phase_since) >= BLOCKED_MAX {
         let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";
         turn.raise_need(NeedCode::NovaRefuses, message);
     }

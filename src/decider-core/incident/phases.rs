@@ -35,7 +35,7 @@ use crate::ledger;
 use crate::turn::{Pace, Turn};
 use crate::{Action, EventKind, Incident, Phase, Verdict, backoff};
 
-/// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
+/// Opens an incident if the host has failed, or has been unreachable for `WAIT_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
     // A query such as `explain` also surveys a host, and must not open an incident by what it finds. An incident

@@ -5,18 +5,16 @@
 //! last seen counts as queued, until an operator has deleted the queue or someone has returned the host to service.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use crate::fence::queues;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Departure, Incident, Instance, Phase, Queued, backoff, name_list, seconds};
+use crate::{
+    Action, Departure, Incident, Instance, Phase, Queued, ROUTINE_INTERVAL, backoff, name_list,
+};
 
 /// Maximum number of instances in one search, which must end within `api_timeout`. The others follow in later ones.
 const SEARCHED_MAX: usize = 16;
-
-/// How often an instance with a queued request is read again, in case it has been deleted.
-const REVIEW_INTERVAL: Duration = seconds(30);
 
 impl Incident {
     /// Describes why the host's queue is taken to hold a request for an instance that has left, if it is.
@@ -201,7 +199,7 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
     let pace = if incident.has_unread_history() {
         Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
     } else {
-        Pace::Urgent(REVIEW_INTERVAL)
+        Pace::Urgent(ROUTINE_INTERVAL)
     };
     if !departures.is_empty() && turn.is_due(turn.memory.reads.queued(), pace) {
         let since = incident.last_seen_at.unwrap_or(incident.failed_at);
@@ -210,13 +208,13 @@ fn search_action_histories(turn: &mut Turn<'_>, incident: &Incident) {
 }
 
 /// The search and the evacuations both use Nova's API, and the evacuations are more urgent. The search waits while one
-/// is in progress or ready to be sent, unless the incident has not changed for `REVIEW_INTERVAL`.
+/// is in progress or ready to be sent, unless the incident has not changed for `ROUTINE_INTERVAL`.
 fn must_yield_to_evacuations(turn: &Turn<'_>, incident: &Incident) -> bool {
     let is_moving_or_ready =
         |instance: &Instance| instance.is_in_flight() || instance.is_planned_without_hold();
     incident.phase == Phase::Evacuating
         && incident.any_instance(is_moving_or_ready)
-        && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL
+        && turn.timer.age(incident.changed_at()) < ROUTINE_INTERVAL
 }
 
 /// Selects the departures for the next search. Histories that have never been read come before all others.

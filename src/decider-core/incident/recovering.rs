@@ -13,13 +13,10 @@ use crate::host::wanted;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Incident, NeedCode, Phase, RiskKind, backoff, seconds};
+use crate::{FOLLOWING_INTERVAL, Incident, NeedCode, Phase, RiskKind, seconds};
 
 /// How long a host may take to boot before an operator is notified.
 pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
-
-/// The longest interval between readings of Nova or of the blocklist in this phase.
-const POLL_INTERVAL_MAX: Duration = seconds(10);
 
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -42,7 +39,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
 
-    let pace = Pace::Urgent(backoff(waited).min(POLL_INTERVAL_MAX));
+    let pace = Pace::following(waited);
     ledger::poll_survey(turn, Some(incident), pace);
     let host_instances = turn.fresh_host_instances();
     if let Some(host_instances) = host_instances {
@@ -123,7 +120,7 @@ fn watch_blocklist(turn: &mut Turn<'_>, incident: &mut Incident) {
                 .any(|guest| incident.has_moved(&guest.instance))
     });
     if has_old_guests && let Some(blocklist) = &incident.blocklist {
-        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(POLL_INTERVAL_MAX));
+        turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(FOLLOWING_INTERVAL));
         storage_fence::fence_again_if_entry_missing(turn, incident);
     }
 }

@@ -11,19 +11,13 @@ use crate::guests::{allocations, lost_requests, reconciler};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
-
-/// Delay before an operator is notified if the host's Nova service cannot be restored.
-const RELEASE_TIMEOUT: Duration = seconds(120);
-
-/// The longest interval between readings of Nova in this phase.
-const POLL_INTERVAL_MAX: Duration = seconds(10);
+use crate::{BLOCKED_MAX, Ending, Incident, NeedCode, Verdict, backoff, between};
 
 /// Starts the guests that should run on the host, and ends the incident once nothing is left to do. `is_restored` is
 /// whether the host is in its wanted state.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored: bool) {
     let waited = turn.timer.age(incident.phase_since);
-    let pace = Pace::Urgent(backoff(waited).min(POLL_INTERVAL_MAX));
+    let pace = Pace::following(waited);
     turn.poll_services(pace);
     if !is_restored || awaits_only_its_service(turn, incident) {
         wait_for_restoration(turn, incident, waited, pace);
@@ -99,9 +93,8 @@ fn wait_for_restoration(
     turn.note_wait("the host is not healthy yet, or Nova has not accepted it again");
     // The host can leave its wanted state again during this phase. The timeout then counts from that moment.
     let last_restored_at = turn.memory.release.restored_at();
-    let was_restored_recently =
-        last_restored_at.is_some_and(|at| turn.timer.age(at) < RELEASE_TIMEOUT);
-    let is_overdue = waited >= RELEASE_TIMEOUT && !was_restored_recently;
+    let was_restored_recently = last_restored_at.is_some_and(|at| turn.timer.age(at) < BLOCKED_MAX);
+    let is_overdue = waited >= BLOCKED_MAX && !was_restored_recently;
     // The need blames Nova, so it is raised only if nothing else explains the delay.
     let is_powered_on = incident.levels_off.is_empty();
     if is_overdue && turn.may_act() && is_powered_on {

@@ -9,21 +9,18 @@ use ha_model::UtcTime;
 
 use super::recovering;
 use crate::drain::migrating;
-use crate::host::failure::UNFENCED_MAX;
 use crate::turn::Turn;
 use crate::{
-    Assessment, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, Timer, between, seconds,
+    Assessment, BLOCKED_MAX, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, Timer,
+    WAIT_MAX, between, seconds,
 };
 
 /// How long a fence may take to begin once it is possible. An unfenced host is escalated to an operator no earlier than
-/// this long after its grace period, even if `UNFENCED_MAX` has passed.
+/// this long after its grace period, even if `WAIT_MAX` has passed.
 const GRACE_SLACK: Duration = seconds(60);
 
 /// How long an incident may go without progress.
 const STALLED_AFTER: Duration = seconds(15 * 60);
-
-/// How long the next step may take after the cause of a need has gone.
-const RESUMED_WITHIN: Duration = seconds(120);
 
 /// Raises a need if the host stays unfenced, or the incident has not changed for the time limit of its phase.
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
@@ -38,14 +35,14 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident) {
     let timer = turn.timer;
     let stall_need = build_stall_need(incident, code);
     // If the incident has another need, that already tells the operator why nothing moves. The watchdog stays quiet
-    // while that need lasts, and for `RESUMED_WITHIN` afterwards, so that the incident has time to move on.
+    // while that need lasts, and for `BLOCKED_MAX` afterwards, so that the incident has time to move on.
     let has_need_in_this_step = !turn.outbox.needs().is_empty();
     let had_other_need_in_last_step = incident.needs.iter().any(|need| *need != stall_need);
     if has_need_in_this_step || had_other_need_in_last_step {
         turn.memory.watchdog.on_other_need(timer.now);
     }
     let other_need_at = turn.memory.watchdog.other_need_at();
-    if other_need_at.is_some_and(|at| timer.age(at) < RESUMED_WITHIN) {
+    if other_need_at.is_some_and(|at| timer.age(at) < BLOCKED_MAX) {
         return;
     }
     if between(last_progress_at(incident), timer.now) >= limit {
@@ -113,7 +110,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     // it has recovered, and the decider may even have powered it off.
     let is_down =
         turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
-    if !is_down || !turn.is_overdue_for_escalation(UNFENCED_MAX) {
+    if !is_down || !turn.is_overdue_for_escalation(WAIT_MAX) {
         return;
     }
     let assessment = turn.case.assess();
@@ -137,7 +134,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
 /// Whether the fence may still come without an operator: the phase has just begun, or only Ceph's answer is missing.
 fn is_fence_under_way(timer: Timer, incident: &Incident, assessment: &Assessment) -> bool {
     if incident.phase == Phase::Fencing {
-        return !timer.has_passed(incident.phase_since, UNFENCED_MAX);
+        return !timer.has_passed(incident.phase_since, WAIT_MAX);
     }
     // Only a host that must be fenced has a grace period.
     let must_be_fenced = assessment.grace.is_some();

@@ -22,14 +22,9 @@ use crate::{
     seconds, seek,
 };
 
-/// A fenced host that is still down counts as failed for this long after its fence.
-const RECENT_FENCE: Duration = seconds(30 * 60);
-
-/// A host without instances that has been down for this long is taken to be retired, and no longer counts as failed.
-const RETIRED_AFTER: Duration = seconds(30 * 60);
-
-/// A host that failed more than this long before another is taken to have failed for an unrelated reason.
-const UNRELATED_AFTER: Duration = seconds(30 * 60);
+/// Failures within this period count as one mass failure. A host stops counting this long after its fence or, if it is
+/// empty, after its failure.
+const MASS_FAILURE_PERIOD: Duration = seconds(30 * 60);
 
 /// How long after its fence a host still counts in [`FleetCounts`]. After that, its failure has been dealt with, and
 /// must not make a later failure look like an outage of most of the fleet.
@@ -93,11 +88,11 @@ impl Failures {
     }
 
     /// Counts the failures that may share a cause with a failure that started at `began`: all but those that started
-    /// over `UNRELATED_AFTER` earlier.
+    /// over `MASS_FAILURE_PERIOD` earlier.
     fn count_related_to(&self, began: UtcTime) -> usize {
         let unrelated_count = self
             .0
-            .partition_point(|other_began| between(*other_began, began) > UNRELATED_AFTER);
+            .partition_point(|other_began| between(*other_began, began) > MASS_FAILURE_PERIOD);
         self.count() - unrelated_count
     }
 }
@@ -410,7 +405,7 @@ impl HostState<'_> {
     }
 
     /// Whether the host is expected to work. Besides the hosts that are expected to be down, this excludes a host that
-    /// has no instances and has been down for `RETIRED_AFTER`, which is taken to be retired.
+    /// has no instances and has been down for `MASS_FAILURE_PERIOD`, which is taken to be retired.
     fn is_in_service(&self, host: &Host, timer: Timer) -> bool {
         let is_empty = self
             .memory
@@ -418,7 +413,7 @@ impl HostState<'_> {
         let is_retired = is_empty
             && self
                 .down_since()
-                .is_some_and(|at| !timer.is_within(at, RETIRED_AFTER));
+                .is_some_and(|at| !timer.is_within(at, MASS_FAILURE_PERIOD));
         !self.is_expected_down(host) && !is_retired
     }
 
@@ -513,7 +508,7 @@ fn missing_from<'a, 'n>(
     missing
 }
 
-/// Whether the host was fenced within `RECENT_FENCE`. A fence of a host that was already off does not count.
+/// Whether the host was fenced within `MASS_FAILURE_PERIOD`. A fence of a host that was already off does not count.
 fn has_recent_fence(record: Option<&HostRecord>, timer: Timer) -> bool {
     let Some(record) = record else {
         return false;
@@ -521,7 +516,7 @@ fn has_recent_fence(record: Option<&HostRecord>, timer: Timer) -> bool {
     record
         .fences
         .iter()
-        .any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
+        .any(|fence| !fence.was_off && timer.is_within(fence.at, MASS_FAILURE_PERIOD))
 }
 
 /// Whether a host counts as failing.

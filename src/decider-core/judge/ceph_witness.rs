@@ -8,7 +8,7 @@
 //! draws the conclusion for one host. The host's storage level names its Ceph cluster and addresses. A *bystander* is a
 //! healthy host whose sessions a reading must show to count as complete.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::case::CephClients;
@@ -22,10 +22,8 @@ use crate::{
 /// How long a host is down before the sessions are read. Most failed hosts are fenced by then, and until then even a
 /// dead host's sessions still exist.
 const READ_AFTER: Duration = seconds(60);
-/// The interval between readings while some host has been down for less than `SESSION_TIMEOUT_MAX`.
+/// The interval between readings.
 const READ_INTERVAL: Duration = seconds(10);
-/// The interval once every host has been down for `SESSION_TIMEOUT_MAX`.
-const IDLE_INTERVAL: Duration = seconds(30);
 
 /// How long after a host's death its sessions have certainly timed out, with Ceph's default `mon_session_timeout`.
 const SESSION_TIMEOUT_MAX: Duration = seconds(7 * 60);
@@ -146,14 +144,14 @@ fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'
 
 /// Reads the sessions of each cluster on which a host with instances is down, and is not fenced or has returned since.
 pub(crate) fn poll_sessions(state: &mut State, facts: &Facts, timer: Timer) {
-    let intervals = read_intervals(state, facts, timer);
+    let clusters = clusters_to_read(state, facts, timer);
     // The readings of a cluster that is no longer polled would become outdated.
     state
         .sessions
-        .retain(|cluster, _| intervals.contains_key(cluster));
-    for (cluster, interval) in intervals {
+        .retain(|cluster, _| clusters.contains(cluster));
+    for cluster in clusters {
         let history = state.sessions.entry(cluster.clone()).or_default();
-        if timer.is_due(history.attempted_at, interval)
+        if timer.is_due(history.attempted_at, READ_INTERVAL)
             && !state.requests.is_listing_sessions(cluster)
         {
             let action = list_sessions_action(state, facts, cluster);
@@ -162,13 +160,8 @@ pub(crate) fn poll_sessions(state: &mut State, facts: &Facts, timer: Timer) {
     }
 }
 
-/// Returns the clusters whose sessions are needed, each with the interval between its readings.
-fn read_intervals<'a>(
-    state: &State,
-    facts: &'a Facts,
-    timer: Timer,
-) -> BTreeMap<&'a String, Duration> {
-    let mut intervals = BTreeMap::new();
+fn clusters_to_read<'a>(state: &State, facts: &'a Facts, timer: Timer) -> BTreeSet<&'a String> {
+    let mut clusters = BTreeSet::new();
     for (name, memory) in &state.host_memories {
         let Some(since) = memory.observed.down_since() else {
             continue;
@@ -179,13 +172,10 @@ fn read_intervals<'a>(
         if let Some(level) = storage_level(facts, name)
             && may_need_a_fence(state, name)
         {
-            let interval = intervals.entry(&level.cluster).or_insert(IDLE_INTERVAL);
-            if timer.observed_for(since) < SESSION_TIMEOUT_MAX {
-                *interval = READ_INTERVAL;
-            }
+            clusters.insert(&level.cluster);
         }
     }
-    intervals
+    clusters
 }
 
 /// Whether the host is not abandoned, and is not fenced or has returned since.

@@ -5,11 +5,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::case::{Case, KdumpWait};
-use crate::{Grace, KDUMP_WAIT, Verdict, between, seconds};
-
-/// The minimum grace period of a host that is the last to recover from a shared outage of a storage service or path.
-/// NFS and iSCSI clients can wait a minute or more between retries.
-const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
+use crate::{Grace, KDUMP_WAIT, Verdict, between};
 
 /// Returns the host's grace period and how much of it remains; None if there is no failure to wait out.
 ///
@@ -66,7 +62,7 @@ impl Period {
         if restart_by_other_host(case, verdict).is_some() {
             notes.push("restarted when another host returned".to_owned());
         }
-        let length = usual.length.max(long_period(case));
+        let length = usual.length.max(case.policy.domain_grace);
         let elapsed = elapsed_in_long_period(case, verdict, failure_age);
         Period {
             length,
@@ -147,15 +143,6 @@ fn reason_for_doubling(case: &Case, verdict: Verdict) -> Option<&'static str> {
             Some("doubled for a single observer")
         }
         _ => None,
-    }
-}
-
-/// The length of the long grace period.
-fn long_period(case: &Case) -> Duration {
-    if case.is_recovering_late() {
-        case.policy.domain_grace.max(LATE_RECOVERY_GRACE)
-    } else {
-        case.policy.domain_grace
     }
 }
 

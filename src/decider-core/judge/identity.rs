@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use crate::{
-    CephCluster, DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power,
-    Storage, StorageLevel, Timer, Verification, between, seconds,
+    BOOT_TIME, CephCluster, DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark,
+    Power, Storage, StorageLevel, Timer, Verification, between, seconds,
 };
 use ha_model::UtcTime;
 
@@ -21,9 +21,6 @@ const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 /// The delay before a device that reported off is checked again. A host that has just lost power still counts as
 /// running for some seconds, so one such report is inconclusive.
 const RECHECK_OFF_AFTER: Duration = seconds(30);
-
-/// How long after a boot or an outage a metadata server may still be missing from Ceph's map.
-const DAEMON_START_MAX: Duration = seconds(15 * 60);
 
 /// Why a level is refused if [`HostRecord::has_unlisted_clients`] is set.
 pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no monitor has a client at the host's \
@@ -234,10 +231,10 @@ impl HostRecord {
         now: UtcTime,
     ) {
         // After a boot or an outage, a metadata server on this host takes a while to appear in Ceph's map. An earlier
-        // finding is therefore dropped only once the host has reached its storage for `DAEMON_START_MAX`.
+        // finding is therefore dropped only once the host has reached its storage for `BOOT_TIME`.
         // `note_cluster` records the server again if it is still there.
         if let Storage::Reachable { since } = host.storage
-            && between(since, now) >= DAEMON_START_MAX
+            && between(since, now) >= BOOT_TIME
         {
             self.metadata_server = None;
         }
