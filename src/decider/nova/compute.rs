@@ -40,7 +40,7 @@ const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
 const SERVERS_PER_PAGE: &str = "100";
 
 /// Maximum number of pages in one listing. A longer listing fails.
-const PAGES_MAX: usize = 200;
+pub(super) const PAGES_MAX: usize = 200;
 
 /// Maximum number of concurrent requests for one inventory. Additional requests wait.
 pub(super) const CONCURRENT_REQUESTS_MAX: usize = 4;

@@ -114,6 +114,7 @@ impl Cloud {
             "attachments" => json!({"attachments": [
                 attachment(RESERVED, "reserved"), attachment(CONNECTED, "attached"), attachment(USED, "attaching"),
             ]}),
+            "volumes" => volumes_page(target),
             _ => panic!("unexpected request for {target}"),
         })
     }
@@ -174,6 +175,19 @@ fn attachment(id: &str, status: &str) -> Value {
     json!({"id": id, "status": status, "volume_id": "data", "instance": INSTANCE})
 }
 
+/// Lists two volumes that are `detaching`, one on each page.
+fn volumes_page(target: &reqwest::Url) -> Value {
+    let query: BTreeMap<_, _> = target.query_pairs().collect();
+    if query["status"] != "detaching" {
+        return json!({"volumes": []});
+    }
+    if query.get("marker").is_some_and(|marker| marker == "first") {
+        return json!({"volumes": [{"id": "second"}]});
+    }
+    let next = json!({"rel": "next", "href": format!("{target}&marker=first")});
+    json!({"volumes": [{"id": "first"}], "volumes_links": [next]})
+}
+
 fn bandwidth_request() -> Value {
     json!({"request_groups": [{"resources": {"NET_BW_EGR_KILOBIT_PER_SEC": 1000}}]})
 }
@@ -188,6 +202,15 @@ async fn a_port_of_another_project_is_neither_listed_nor_bound() {
     nova.bind_ports(INSTANCE, "n1").await.unwrap();
     assert_eq!(*changes.lock(), [format!("PUT {PORT}")]);
     assert_eq!(cloud().list_ports().await.len(), 1);
+}
+
+#[tokio::test]
+async fn stuck_volumes_are_read_from_every_page() {
+    let (nova, _) = Cloud::new().serve();
+    let Ok(statuses) = nova.stuck_volumes().await else {
+        panic!("the listing failed");
+    };
+    assert_eq!(Vec::from_iter(statuses.keys()), ["first", "second"]);
 }
 
 #[tokio::test]

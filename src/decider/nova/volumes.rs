@@ -16,10 +16,10 @@ use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::compute::{Nova, checked_uuid};
+use super::compute::{Nova, PAGES_MAX, checked_uuid};
 use super::direct::{CallError, DirectClient};
 use super::failure::{is_not_found, request_failure};
-use super::records::{RecordError, items, string_field};
+use super::records::{RecordError, items, next_marker, string_field};
 use super::rights::PROXY_MICROVERSION;
 
 /// The microversion of Xena, the first release that names the attachment that Nova uses.
@@ -50,23 +50,35 @@ impl Nova {
         let cinder = self.cinder(self.client.deadline()).await?;
         let mut statuses = Statuses::new();
         for status in STUCK_STATUSES {
-            let query = [("all_tenants", "1"), ("status", status)];
-            let call = Call::get(&["volumes"], &query);
-            let page = cinder.read(&call, self.client.deadline()).await?;
-            let volumes = page
-                .get("volumes")
-                .and_then(Value::as_array)
-                .ok_or_else(|| {
-                    RecordError::Malformed("page", "it has no list of volumes".to_owned())
-                })?;
-            for id in volumes
-                .iter()
-                .filter_map(|volume| volume.get("id")?.as_str())
-            {
-                statuses.insert(id.to_owned(), status.to_owned());
+            for id in self.list_volumes(cinder, status).await? {
+                statuses.insert(id, status.to_owned());
             }
         }
         Ok(statuses)
+    }
+
+    /// Lists the IDs of all projects' volumes that have this status.
+    async fn list_volumes(
+        &self,
+        cinder: &DirectClient,
+        status: &str,
+    ) -> Result<Vec<String>, CallError> {
+        let mut ids = Vec::new();
+        let mut marker: Option<String> = None;
+        for _ in 0..PAGES_MAX {
+            let mut query = vec![("all_tenants", "1"), ("status", status)];
+            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            let call = Call::get(&["volumes"], &query);
+            let page = cinder.read(&call, self.client.deadline()).await?;
+            for volume in items(&page, "volumes")? {
+                ids.extend(string_field(volume, "id").map(str::to_owned));
+            }
+            marker = next_marker(&page, "volumes")?;
+            if marker.is_none() {
+                return Ok(ids);
+            }
+        }
+        Err(RecordError::Malformed("listing", format!("volumes exceed {PAGES_MAX} pages")).into())
     }
 
     /// Reads the attachments that Nova uses, and the status of the volumes.
