@@ -51,29 +51,34 @@ pub fn match_services<'a>(
     services: Vec<Service>,
 ) -> BTreeMap<String, Service> {
     let agents: HostNames<'_> = agents.into_iter().collect();
-    let nova_names = services.iter().map(|service| service.host.as_str());
-    let mut nova_names_by_agent: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (nova_name, resolved) in agents.resolve_all(nova_names) {
-        if let Resolved::Host(agent) = resolved {
-            let names = nova_names_by_agent.entry(agent.to_owned()).or_default();
-            names.push(nova_name.to_owned());
-        }
+    let names: Vec<String> = services
+        .iter()
+        .map(|service| service.host.clone())
+        .collect();
+    let aliases = agents.resolve_all(names.iter().map(String::as_str));
+    let mut candidates_by_agent: BTreeMap<String, Vec<Service>> = BTreeMap::new();
+    for service in services {
+        let agent = match aliases.get(service.host.as_str()) {
+            Some(Resolved::Host(agent)) => (*agent).to_owned(),
+            _ => service.host.clone(),
+        };
+        candidates_by_agent.entry(agent).or_default().push(service);
     }
 
-    // Start with Nova's names, and rename each service that is the only match of its agent.
-    let mut matched: BTreeMap<String, Service> = services
-        .into_iter()
-        .map(|service| (service.host.clone(), service))
-        .collect();
-    for (agent, nova_names) in nova_names_by_agent {
-        // The name is taken if the service has it already, or if another service does, which must not be replaced.
-        let is_name_taken = matched.contains_key(&agent);
-        if let [nova_name] = nova_names.as_slice()
-            && !is_name_taken
-            && let Some(service) = matched.remove(nova_name)
-        {
-            matched.insert(agent, service);
-        }
+    let mut matched = BTreeMap::new();
+    for (agent, mut candidates) in candidates_by_agent {
+        // A renamed host leaves a dead service behind, so the one that has reported last is the host's. Two that are
+        // up belong to different machines, and only an exact name matches.
+        let are_several_up = candidates.iter().filter(|service| service.is_up).count() > 1;
+        candidates
+            .sort_by_key(|service| (service.is_up, service.updated_at, service.host == agent));
+        let current = candidates.pop_if(|_| !are_several_up);
+        matched.extend(
+            candidates
+                .into_iter()
+                .map(|service| (service.host.clone(), service)),
+        );
+        matched.extend(current.map(|service| (agent, service)));
     }
     matched
 }
@@ -332,4 +337,42 @@ codes! {
 
 pub(crate) fn is_shared_store(store: &str) -> bool {
     SHARED_STORES.iter().any(|kind| store.starts_with(kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(host: &str, is_up: bool, reported_at: i64) -> Service {
+        Service {
+            id: format!("service-of-{host}"),
+            host: host.to_owned(),
+            is_enabled: true,
+            disabled_reason: None,
+            is_forced_down: false,
+            is_up,
+            updated_at: Some(UtcTime::from_unix_micros(reported_at)),
+            zone: None,
+            may_be_ironic: false,
+            aggregates: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn a_dead_service_under_an_old_name_does_not_win_over_the_current_one() {
+        for (old, current) in [("n1", "n1.example.org"), ("n1.example.org", "n1")] {
+            for (agent, is_up) in [(old, true), (old, false), (current, true), (current, false)] {
+                let services = vec![service(old, false, 1), service(current, is_up, 2)];
+                assert_eq!(match_services([agent], services)[agent].host, current);
+            }
+        }
+    }
+
+    #[test]
+    fn of_two_live_services_only_the_exact_name_matches() {
+        let services = vec![service("n1", true, 1), service("n1.example.org", true, 2)];
+        let matched = match_services(["n1"], services);
+        assert_eq!(matched["n1"].host, "n1");
+        assert_eq!(matched["n1.example.org"].host, "n1.example.org");
+    }
 }
