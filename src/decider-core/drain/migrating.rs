@@ -361,8 +361,7 @@ fn request_next_migration(
     let mut servers: Vec<&Server> = host_instances.residents().collect();
     servers.sort_by_key(|server| ranks.get(server.id.as_str()));
     for server in servers {
-        let target =
-            placement::choose_target_by_storage(turn, incident, &server.id, host_instances);
+        let target = placement::choose_migration_target(turn, incident, &server.id, host_instances);
         let Some(instance) = incident.instances.get_mut(&server.id) else {
             continue;
         };

@@ -253,14 +253,29 @@ fn find_bad_targets<'a>(
     bad
 }
 
-/// Returns a host to name only if some hosts lack the guest's storage. Otherwise the scheduler chooses.
-pub(crate) fn choose_target_by_storage(
+/// Chooses where a drain moves an instance, or returns None to let the scheduler choose. The first attempt avoids the
+/// same hosts as an evacuation, and those that are degraded. A repeat does not, since the named host may be full.
+pub(crate) fn choose_migration_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    choose_target(turn, incident, id, Unwanted::default(), host_instances)
+    let instance = incident.instances.get(id)?;
+    let mut avoided = Vec::new();
+    if instance.failures == 0 && instance.refusals == 0 {
+        avoided = find_bad_targets(turn, id, host_instances).avoided;
+        let degraded = host_instances.candidates().all().filter(|target| {
+            let other = turn.other_incidents.get(&target.agent);
+            other.is_some_and(|other| other.drain.is_some())
+        });
+        avoided.extend(degraded.map(|target| &target.host));
+    }
+    let unwanted = Unwanted {
+        avoided: &avoided,
+        excluded: &[],
+    };
+    choose_target(turn, incident, id, unwanted, host_instances)
 }
 
 /// The hosts from which [`choose_target`] should keep an instance.
