@@ -132,7 +132,7 @@ pub(super) fn run(
         commands,
         output,
     );
-    add_to_report(&turn, incident.as_ref(), &mut output.report);
+    add_to_report(&mut turn, incident.as_ref(), &mut output.report);
     output.listing_interval = turn.outbox.listing_interval();
     let is_memory_needed = is_memory_needed(&turn, incident.as_ref());
 
@@ -174,10 +174,10 @@ fn prepare_case(
 ) -> (Box<HostMemory>, Case) {
     let (memory, mut case) = context.build_case(state, name, incident);
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
-    // Hosts that were fenced earlier in this step count against the hourly limit too.
+    // Hosts that were fenced earlier in this step, or by another leader, count against the hourly limit too.
     case.decider
         .powered_off
-        .extend(report.powered_off.iter().cloned());
+        .extend(state.stored.fleet.power_offs.keys().cloned());
     case.decider
         .fenced_copies
         .extend(report.fenced_copies.iter().cloned());
@@ -277,7 +277,7 @@ fn handle_crashes(turn: &mut Turn<'_>, incident: Option<&Incident>, new_crashes:
 }
 
 /// Adds what the daemon must know about the host to the step's report.
-fn add_to_report(turn: &Turn<'_>, incident: Option<&Incident>, report: &mut Report) {
+fn add_to_report(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) {
     let name = &turn.case.name;
     let is_troubled = is_troubled(turn, incident);
     if is_troubled {
@@ -307,6 +307,7 @@ fn add_to_report(turn: &Turn<'_>, incident: Option<&Incident>, report: &mut Repo
         report.fenced_copies.insert(name.clone());
     } else if turn.outbox.has_powered_off() {
         report.powered_off.insert(name.clone());
+        turn.fleet.power_offs.insert(name.clone(), turn.timer.now);
     }
 }
 

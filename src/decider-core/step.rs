@@ -145,11 +145,11 @@ fn apply_evidence_and_replies(
     if may_have_due_queues {
         brokers::search_due_hosts(state, facts, timer);
     }
-    state
-        .stored
-        .fleet
-        .outages
-        .expire(policy.domain_grace, timer);
+    let fleet = &mut state.stored.fleet;
+    fleet.outages.expire(policy.domain_grace, timer);
+    fleet
+        .power_offs
+        .retain(|_, at| !timer.has_passed(*at, crate::POWER_OFF_PERIOD));
     let boot_changes = BootChanges::find(policy, &state.stored, facts, &to_process.hosts);
     boot_changes.store_boot_ids(&mut state.stored, report);
     // While boot IDs remain to be stored, the next step must see the same hosts again.

@@ -55,7 +55,7 @@ impl DomainSimulation<'_> {
     ) -> DomainOutcome {
         let decider = &self.case_builder.input.facts.decider;
         let is_decider_left = does_any_decider_survive(decider, dead_hosts);
-        let mut powered_off = decider.powered_off.clone();
+        let mut powered_off = self.case_builder.decider.powered_off.clone();
         let mut free = self
             .capacity
             .map(|capacity| capacity.left_after_failure(dead_hosts));

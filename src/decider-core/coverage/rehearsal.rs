@@ -26,7 +26,7 @@ pub(super) struct CaseBuilder<'a> {
     pub(super) input: &'a Input,
     pub(super) services: &'a BTreeMap<String, Service>,
     policy: Policy,
-    decider: Decider,
+    pub(super) decider: Decider,
     /// Which hosts of the fleet have really failed.
     census: Census<'a>,
     timer: Timer,
@@ -49,6 +49,7 @@ impl<'a> CaseBuilder<'a> {
         };
         let to_process = HostsToProcess::find(facts, None);
         // Assume `auto` mode and no stop file. A gate reports only its first cause, so these two would hide the others.
+        let stored_power_offs = state.stored.fleet.power_offs.keys();
         CaseBuilder {
             policy: Policy {
                 mode: Mode::Auto,
@@ -58,6 +59,10 @@ impl<'a> CaseBuilder<'a> {
             decider: Decider {
                 continuous_since: LONG_AGO,
                 is_stopped: false,
+                powered_off: stored_power_offs
+                    .chain(&facts.decider.powered_off)
+                    .cloned()
+                    .collect(),
                 ..to_process.with_usable_standbys(&facts.decider)
             },
             census: Census::take(&input.policy, facts, &to_process, state, timer),

@@ -90,6 +90,9 @@ pub struct FleetRecord {
     pub auto_since: BTreeMap<String, UtcTime>,
     /// The times of recent evacuation requests, by instance and incident ID.
     pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
+    /// When each host that counts against the hourly limit was fenced, so that a new leader continues the count.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub power_offs: BTreeMap<String, UtcTime>,
     pub outages: Outages,
 }
 

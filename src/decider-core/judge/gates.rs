@@ -230,7 +230,7 @@ fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.exceeds_power_off_limit() {
         let count = case.hourly_count();
         let detail =
-            format!("this decider has powered off {count} hosts within an hour{ceph_remark}");
+            format!("the deciders have powered off {count} hosts within an hour{ceph_remark}");
         return closed_until_ceph_answers(case, Cause::PowerOffLimit, detail);
     }
     // Hosts that failed long before this one do not share its cause, so they count neither as failed nor as in service.

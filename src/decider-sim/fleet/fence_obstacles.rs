@@ -243,8 +243,9 @@ fn failures_tolerated(world: &World) -> usize {
 }
 
 fn has_used_hourly_power_offs(world: &World) -> bool {
-    let powered_off = world
+    let by_leader = world
         .leader()
         .map_or(0, |index| world.daemons[index].powered_off.len());
-    powered_off >= world.policy.power_offs_per_hour as usize
+    let by_any_decider = world.database.stored.fleet.power_offs.len();
+    by_leader.max(by_any_decider) >= world.policy.power_offs_per_hour as usize
 }

@@ -479,6 +479,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
         site.host("a").probes[0].result = ProbeResult::Unknown;
     }),
     (Unprotected, "power_off_limit:", |site| site.input.facts.decider.powered_off = (0..10).map(|it| it.to_string()).collect()),
+    (Unprotected, "power_off_limit:", |site| site.stored.fleet.power_offs = (0..10).map(|it| (it.to_string(), now())).collect()),
     (NeedsApproval, "nothing_running:", |site| site.input.cloud.workloads.iter_mut().for_each(|it| it.server.vm_state = "stopped".into())),
     (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_forced_down = true),
     (Protected, ":", |site| {
