@@ -473,6 +473,13 @@ impl<'a> Turn<'a> {
         self.fresh_result(self.memory.reads.blocklist(), POWER_AGE_MAX)
     }
 
+    /// Reads the hosts' free resources from Placement.
+    pub(super) fn poll_room(&mut self) {
+        if self.is_due(self.memory.reads.room(), Pace::ROUTINE) {
+            self.send_read(Action::MeasureRoom, Pace::ROUTINE);
+        }
+    }
+
     pub(super) fn poll_survey(&mut self, pace: Pace) {
         self.poll_survey_of(pace, Vec::new(), Vec::new());
     }

@@ -126,6 +126,14 @@ fn is_of_another_section(typo: &str) -> bool {
 }
 
 #[test]
+fn removed_return_options_are_reported_with_what_applies_instead() {
+    let text = "[decider]\nauto_recover_after = 0\nreturn_stranded_after = 60\n";
+    let problems = problems(text, &[]);
+    assert_found(&problems, 2, "return_fenced_after", "auto_recover_after");
+    assert_found(&problems, 3, "maintenance", "return_stranded_after");
+}
+
+#[test]
 fn option_name_typo_gets_the_correct_suggestion() {
     let mut tried = 0;
     let mut undetectable = Vec::new();

@@ -27,6 +27,18 @@ pub struct Expected {
 /// Unsupported options that get a warning of their own, because ignoring them silently would be surprising.
 pub static EXPECTED: &[Expected] = &[
     Expected {
+        group: "decider",
+        name: "auto_recover_after",
+        harmless: &[],
+        instead: "return_fenced_after now applies to every fenced host that no person has switched off",
+    },
+    Expected {
+        group: "decider",
+        name: "return_stranded_after",
+        harmless: &[],
+        instead: "a fenced host that a guest needs is switched on at once, unless it is in maintenance",
+    },
+    Expected {
         group: DEFAULT,
         name: "log_config_append",
         harmless: &[],

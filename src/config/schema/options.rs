@@ -599,17 +599,10 @@ options! {
         parallel_evacuations: u16 = "0", range: 0.0..=100.0;
         /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
-        /// Seconds until any evacuated host is powered on and returned to service, however it failed; 0 turns that off.
-        auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
-        /// Seconds until an evacuated host that the decider itself switched off is returned to service; 0 leaves it
-        /// off. `auto_recover_after` takes precedence.
+        /// Seconds until an evacuated host is switched on again, unless a person has switched it off; 0 means never.
+        /// A host that a guest needs does not wait.
         return_fenced_after: Option<Duration> = "600", range: 0.0..=2_592_000.0;
-        /// Seconds until a host that was found off is powered on for instances that can run nowhere else. If the
-        /// decider itself switched the host off, it does not wait. With 0, no host is powered on for its instances; use
-        /// `compute-ha recover`.
-        return_stranded_after: Option<Duration> = "360", range: 0.0..=2_592_000.0;
-        /// Seconds that a recovering host must reach its storage before it is enabled. Each further fence within 24
-        /// hours doubles this.
+        /// Seconds that a recovering host must reach its storage before it is enabled.
         recovery_probation: Duration = "300", range: 1.0..=86_400.0;
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.

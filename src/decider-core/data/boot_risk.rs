@@ -50,6 +50,17 @@ impl RiskKind {
         !matches!(self, RiskKind::UnknownQueue | RiskKind::MovedConnections)
     }
 
+    /// Whether the risk is part of an ordinary evacuation, and ends with it.
+    pub(crate) fn usually_ends(self) -> bool {
+        matches!(
+            self,
+            RiskKind::Evacuation
+                | RiskKind::PossibleCopy
+                | RiskKind::ReplacedDisk
+                | RiskKind::UnknownQueue
+        )
+    }
+
     /// Whether an option of `recover` removes the risk.
     pub(crate) fn has_option(self) -> bool {
         matches!(self, RiskKind::ReplacedDisk | RiskKind::QueuedRequest)

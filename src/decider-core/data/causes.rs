@@ -97,7 +97,7 @@ impl Cause {
             Cause::Disabled => "someone else disabled its Nova service",
             Cause::MissingRights => "the decider lacks rights that the instances need",
             Cause::NothingEvacuable => "no instance can be evacuated",
-            Cause::NoTarget => "no other host is up and enabled",
+            Cause::NoTarget => "no other host can take its instances",
             Cause::NothingRunning => "only stopped instances can be evacuated",
             Cause::NothingAffected => "no instance needs the lost storage",
             Cause::UnaffectedGuests => "it would stop guests that may still be working",

@@ -86,6 +86,9 @@ pub struct Host {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_since: Option<UtcTime>,
     pub excuse: Option<Excuse>,
+    /// The reboot or power-off that the agent has announced, even if that does not excuse its silence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announcement: Option<Announcement>,
     /// Whether the agent announced that it was stopping while the host keeps running.
     pub is_agent_stopped: bool,
     pub boot_id: Option<String>,
@@ -189,6 +192,12 @@ codes! {
         /// The host announced a reboot within the last 15 minutes.
         Reboot = "reboot",
         /// The host announced a power-off while no guest was running.
+        Poweroff = "poweroff",
+    }
+
+    /// How a host was shut down in an orderly way.
+    Announcement {
+        Reboot = "reboot",
         Poweroff = "poweroff",
     }
 }
@@ -346,6 +355,11 @@ impl Host {
     /// Nothing is decided on lateness, but the decider can already begin to read the host's BMC and Nova.
     pub(crate) fn is_late(&self) -> bool {
         self.late_since.is_some() && self.excuse.is_none()
+    }
+
+    /// Whether the host is in maintenance, is within an announced reboot, or was shut down.
+    pub(crate) fn is_down_on_purpose(&self) -> bool {
+        self.excuse.is_some() || self.announcement == Some(Announcement::Poweroff)
     }
 
     pub(crate) fn is_in_maintenance(&self) -> bool {

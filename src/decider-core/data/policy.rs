@@ -50,10 +50,7 @@ pub struct Policy {
     /// The IDs of the trusted projects. Their instance metadata (`ha_priority`, `ha_never_stop`) may delay the recovery
     /// of other projects' instances.
     pub trusted_projects: BTreeSet<String>,
-    /// Delay before a host that was found off is powered on for guests that can run nowhere else. If None, no host is
-    /// powered on for them.
-    pub return_stranded_after: Option<Duration>,
-    /// How long an evacuated host stays off if the decider has switched it off.
+    /// How long an evacuated host stays off while no guest needs it; None leaves it off.
     pub return_fenced_after: Option<Duration>,
     /// How long to wait for approval before a fence that would also stop guests unaffected by the storage failure.
     pub benefit_wait: Duration,
@@ -72,9 +69,7 @@ pub struct Policy {
     pub parallel_evacuations: u32,
     /// How long an instance waits for one with a higher priority to run; None only orders the requests.
     pub priority_wait: Option<Duration>,
-    /// How long an evacuated host stays off before it is recovered automatically.
-    pub auto_recover_after: Option<Duration>,
-    /// How long a recovering host's storage must be reachable before it is enabled, after its first fence in a day.
+    /// How long a recovering host's storage must be reachable before it is enabled.
     pub recovery_probation: Duration,
     /// Maximum number of restarts of a crashed guest per hour; 0 disables restarts.
     pub crash_restarts_per_hour: u32,
@@ -104,7 +99,6 @@ impl Default for Policy {
             mass_failure_percent: 20,
             power_offs_per_hour: 10,
             trusted_projects: BTreeSet::new(),
-            return_stranded_after: Some(Duration::from_secs(360)),
             benefit_wait: Duration::from_secs(300),
             kdump_max: Duration::from_secs(600),
             nfs_lease: Duration::from_secs(90),
@@ -114,7 +108,6 @@ impl Default for Policy {
             evacuate_local_disks: false,
             parallel_evacuations: 0,
             priority_wait: None,
-            auto_recover_after: None,
             return_fenced_after: Some(Duration::from_secs(600)),
             recovery_probation: Duration::from_secs(300),
             crash_restarts_per_hour: 3,

@@ -359,9 +359,12 @@ pub struct Incident {
     /// How often the host has begun to return to service without an operator's command.
     #[serde(default)]
     pub returns: u32,
-    /// Whether the decider has switched the host off while it may have had power.
+    /// How many records of evacuations the host had yet to close when it last began to boot.
     #[serde(default)]
-    pub is_switched_off: bool,
+    pub open_records: usize,
+    /// Whether the returned host is being power-cycled to close more of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cycling: bool,
     /// Why the fenced host must not boot, by the latest survey; None before the first. It may boot while Nova does not
     /// answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -388,6 +391,9 @@ pub struct Incident {
     pub has_disabled: bool,
     /// Whether a request to force the Nova service down may have been sent.
     pub has_forced_down: bool,
+    /// In the phase `failed`, whether Placement shows no room for the host's guests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room: bool,
     /// In `observe` mode, when the host would have been fenced.
     pub would_fence_at: Option<UtcTime>,
     /// When the host most recently became healthy again without having been fenced. This is unrelated to

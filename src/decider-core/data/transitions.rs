@@ -11,17 +11,10 @@ use super::records::{Blocklist, Fence, FencedBy, Incident};
 
 /// The host's power.
 impl Incident {
-    /// A host that was off already has not been switched off by the decider, which then waits longer to power it on.
-    pub(crate) fn on_power_off_sent(&mut self, level: String, may_have_power: bool) {
-        self.is_switched_off |= may_have_power;
+    pub(crate) fn on_power_off_sent(&mut self, level: String) {
         if !self.levels_off.contains(&level) {
             self.levels_off.push(level);
         }
-    }
-
-    /// If the host is found off after a failed request, someone else may have done that, and be working on it.
-    pub(crate) fn on_power_off_failed(&mut self) {
-        self.is_switched_off = false;
     }
 
     pub(crate) fn on_found_off(&mut self, now: UtcTime) {
@@ -30,13 +23,6 @@ impl Incident {
 
     pub(crate) fn on_found_on(&mut self) {
         self.found_off_at = None;
-    }
-
-    /// The host has power while an `off` is under way, perhaps because someone switched it on just before. It is then
-    /// the decider that switches it off, even if the host was found off earlier.
-    pub(crate) fn on_found_on_during_power_off(&mut self) {
-        self.on_found_on();
-        self.is_switched_off = true;
     }
 
     /// Has a level that got no `off` powered on after all others.
@@ -49,7 +35,6 @@ impl Incident {
 
     /// The host may run from now on, so the incident no longer counts on its being off.
     pub(crate) fn begin_power_on(&mut self, first_level: Option<&String>) {
-        self.is_switched_off = false;
         self.found_off_at = None;
         let was_fenced = self.fence.take().is_some();
         // The fence was confirmed without an `off`, for example by an operator.
@@ -66,7 +51,6 @@ impl Incident {
     /// the host may be running on only some of its outlets.
     pub(crate) fn leave_on(&mut self, external_levels: &[String]) {
         self.fence = None;
-        self.is_switched_off = false;
         self.levels_off
             .retain(|level| external_levels.contains(level));
     }
@@ -107,6 +91,8 @@ impl Incident {
         self.migration_floor = None;
         self.tried_return_at = None;
         self.returns = 0;
+        self.open_records = 0;
+        self.is_cycling = false;
         self.boot_risks = None;
         self.queues_due_at = None;
         self.are_queues_deleted = false;

@@ -149,9 +149,6 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         }
         LevelResult::Failed(_) => {
             turn.memory.attempts.forget(&power_off);
-            if off.result.is_err() {
-                incident.on_power_off_failed();
-            }
             turn.memory.round.on_power_level_failed(level);
         }
     }
@@ -172,7 +169,7 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     if !is_sent {
         return;
     }
-    incident.on_power_off_sent(level, may_have_power(&turn.case, incident));
+    incident.on_power_off_sent(level);
 }
 
 /// What has become of the attempt to fence a host through one level.
@@ -270,17 +267,6 @@ fn list_instances_early(turn: &mut Turn<'_>, incident: &Incident, level: &str) {
         Pace::Urgent(Duration::ZERO)
     };
     ledger::poll_survey(turn, Some(incident), pace);
-}
-
-/// Whether the host may have power: it responds, its BMC reports on, or there is no reading and it was not found off.
-fn may_have_power(case: &Case, incident: &Incident) -> bool {
-    if case.host.responds() {
-        return true;
-    }
-    match case.power {
-        Some(power) => power == Power::On,
-        None => incident.found_off_at.is_none(),
-    }
 }
 
 /// Whether the device, the heartbeats and the pings show that the host is off.
@@ -466,7 +452,7 @@ fn record_drill_result(turn: &mut Turn<'_>, incident: &mut Incident, by: &Fenced
 /// incident, however often its fence is repeated.
 fn record_first_fence(turn: &mut Turn<'_>, incident: &Incident, by: &FencedBy) {
     let timer = turn.timer;
-    // A drill is no failure, so the gate `flapping` and the probation must not count it.
+    // A drill is no failure, so the gate `flapping` must not count it.
     if incident.drill.is_none() {
         let fences = &mut turn.case.record.fences;
         fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));

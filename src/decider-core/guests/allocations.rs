@@ -21,7 +21,17 @@ pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         return true;
     };
     let departures = host_instances.unfinished_departures();
-    let ids: BTreeSet<&String> = departures.map(|migration| &migration.instance).collect();
+    let mut ids: BTreeSet<&String> = departures.map(|migration| &migration.instance).collect();
+    // A starting nova-compute also removes the allocation of an instance that has stayed despite an open evacuation.
+    let has_stayed = |id: &&String| host_instances.resident(id).is_some();
+    let completed = host_instances.evacuations().filter(|migration| {
+        migration.has_succeeded() && incident.was_move_requested(&migration.instance)
+    });
+    ids.extend(
+        completed
+            .map(|migration| &migration.instance)
+            .filter(has_stayed),
+    );
     let mut is_over = true;
     for id in ids {
         let action = Action::RepairAllocation {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::instances::Change;
-use super::{dispatch, guard, instance_needs, instances, lost, reconciler};
+use super::{dispatch, guard, instances, lost, reconciler};
 use crate::fence::fencing;
 use crate::ledger;
 use crate::memory::reads::Reads;
@@ -70,11 +70,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
 
-    // Request the readings for the next step, and notify an operator of what is stuck.
+    // Request the readings for the next step.
     let activity = Activity::of(turn, incident);
     poll_nova(turn, incident, &activity);
     reconfirm_or_repeat_fence(turn, incident, &activity);
-    instance_needs::raise_needs(turn, incident);
 }
 
 /// Plans an instance again if the incident has it as moved, but Nova has it on the host again. That can happen when the

@@ -5,21 +5,27 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
+use super::instances::LOST_AFTER;
 use crate::turn::Turn;
 use crate::{
-    BLOCKED_MAX, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase, RiskKind,
-    WAIT_MAX, between, name_list,
+    BLOCKED_MAX, Goal, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase,
+    RiskKind, WAIT_MAX, between, name_list,
 };
 
-/// Raises one need for each kind of problem among the instances that the incident waits for.
-pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident) {
+/// Raises one need for each kind of problem among the instances that the incident waits for. While
+/// `is_host_expected_back`, an instance that cannot leave is no problem.
+pub(crate) fn raise_needs(turn: &mut Turn<'_>, incident: &Incident, is_host_expected_back: bool) {
     // Most timers start again after a gap in the evidence. That must not delay notifying an operator, so the times in
     // this module are plain differences from `now`.
     let now = turn.timer.now;
     let is_stalled = is_stalled(turn, incident);
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
-    for instance in awaited_instances(incident) {
-        if let Some(code) = need_code(instance, now, is_stalled) {
+    for (id, instance) in incident.awaited_instances() {
+        let waits_for_host = is_host_expected_back
+            && instance.destination.is_none()
+            && incident.goal(id) == Some(Goal::Start)
+            && (instance.is_stranded() || incident.phase == Phase::Recovering);
+        if !waits_for_host && let Some(code) = need_code(instance, now, is_stalled) {
             groups.entry(code).or_default().push(instance);
         }
     }
@@ -94,17 +100,15 @@ fn awaited_instances(incident: &Incident) -> impl Iterator<Item = &Instance> {
 /// raise no need, so the need would end and begin again with every attempt. Needs that this step has already raised are
 /// left out.
 fn needs_kept_during_retry(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
-    let retried = || {
-        awaited_instances(incident).filter(|instance| is_being_retried(instance, turn.timer.now))
-    };
-    if retried().next().is_none() {
+    let mut instances = awaited_instances(incident);
+    if !instances.any(|instance| is_being_retried(instance, turn.timer.now)) {
         return Vec::new();
     }
-    let is_repeating_lost_request = retried().any(Instance::has_lost_request);
-    let persists = |code| match code {
-        NeedCode::NoCapacity | NeedCode::NovaRefuses | NeedCode::EvacuationFailed => true,
-        NeedCode::InstanceBlocked => is_repeating_lost_request,
-        _ => false,
+    let persists = |code| {
+        matches!(
+            code,
+            NeedCode::NoCapacity | NeedCode::NovaRefuses | NeedCode::EvacuationFailed
+        )
     };
     let is_raised = |code| turn.outbox.needs().iter().any(|need| need.code == code);
     incident
@@ -115,18 +119,10 @@ fn needs_kept_during_retry(turn: &Turn<'_>, incident: &Incident) -> Vec<Need> {
         .collect()
 }
 
-/// Whether a retry is under way for an instance that has probably raised a need before. That is one with a lost
-/// request, or one that is "retried slowly" because Nova has found no host or its first few retries have failed.
+/// Whether a slow retry is under way, and is not stuck itself. The instance has then probably raised a need before.
 fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
-    if between(instance.since, now) >= BLOCKED_MAX {
-        // The retry is stuck itself.
-        return false;
-    }
     let is_under_way = instance.is_in_flight() || instance.is_planned_without_hold();
-    let is_repeating_lost_request =
-        instance.has_lost_request() && (is_under_way || instance.will_be_retried());
-    let is_in_slow_retry = instance.is_retried_slowly() && is_under_way;
-    is_in_slow_retry || is_repeating_lost_request
+    is_under_way && instance.is_retried_slowly() && between(instance.since, now) < BLOCKED_MAX
 }
 
 /// Returns the need that an instance raises, if any. `is_stalled` is about the incident as a whole.
@@ -134,7 +130,9 @@ fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<Need
     let time_in_state = between(instance.since, now);
     match instance.state {
         State::Planned => need_code_while_planned(instance, time_in_state, is_stalled),
-        State::Moving if instance.is_stuck(now) => Some(NeedCode::InstanceBlocked),
+        State::Moving if instance.is_stuck(now) && !is_being_reset(instance, now) => {
+            Some(NeedCode::InstanceBlocked)
+        }
         State::Moved if time_in_state >= WAIT_MAX && !instance.are_disks_accepted => {
             Some(NeedCode::NotRunning)
         }
@@ -150,6 +148,12 @@ fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<Need
     }
 }
 
+/// Whether the decider has just given the instance's first lost request up, and is about to repeat it.
+fn is_being_reset(instance: &Instance, now: UtcTime) -> bool {
+    let stalled_for = between(instance.last_progress(), now);
+    instance.was_reset && !instance.is_repeat && stalled_for < LOST_AFTER + BLOCKED_MAX
+}
+
 /// Returns the need of an instance whose evacuation has yet to be requested, if it has one.
 fn need_code_while_planned(
     instance: &Instance,
@@ -162,10 +166,7 @@ fn need_code_while_planned(
         // The instance has been evacuated so often recently that it may be what makes its hosts fail.
         Some(Hold::Repeated) => Some(NeedCode::Approval),
         Some(_) if time_in_state >= BLOCKED_MAX => Some(NeedCode::InstanceBlocked),
-        _ => {
-            let awaits_quick_repeat = instance.has_lost_request() && !instance.is_retried_slowly();
-            (is_stalled || awaits_quick_repeat).then_some(NeedCode::InstanceBlocked)
-        }
+        _ => is_stalled.then_some(NeedCode::InstanceBlocked),
     }
 }
 

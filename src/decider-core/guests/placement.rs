@@ -12,8 +12,10 @@ use ha_model::{HostNames, Resolved, UtcTime};
 
 use crate::memory::targets::{GuestStorage, Target};
 use crate::survey::host_instances::HostInstances;
-use crate::turn::{Pace, Turn};
-use crate::{Action, Host, Incident, Instance, Resources, Server, Storage, seconds};
+use crate::turn::Turn;
+use crate::{
+    Entry, Host, Incident, Instance, ROUTINE_INTERVAL, Resources, Server, Storage, seconds,
+};
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
 const DOWN_WITHIN: Duration = seconds(90);
@@ -110,10 +112,7 @@ pub(crate) fn poll_for_room(
     server: &Server,
     host_instances: HostInstances<'_>,
 ) -> Room {
-    let pace = Pace::ROUTINE;
-    if turn.is_due(turn.memory.reads.room(), pace) {
-        turn.send_read(Action::MeasureRoom, pace);
-    }
+    turn.poll_room();
     let Some(reading) = turn.memory.reads.room() else {
         return Room::Unknown;
     };
@@ -130,6 +129,34 @@ pub(crate) fn poll_for_room(
     } else {
         Room::Lacking
     }
+}
+
+/// Whether Placement shows that no guest for which the host would be fenced fits elsewhere. A fence does not wait for
+/// that reading.
+pub(crate) fn poll_for_full_cloud(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let reading = turn.memory.reads.room();
+    let is_current = reading.is_some_and(|read| turn.timer.age(read.at) < 2 * ROUTINE_INTERVAL);
+    let mut is_full = false;
+    for server in host_instances.residents() {
+        let host = &turn.case.host;
+        let is_working =
+            host.is_alive() && !host.lacks_storage_of(host_instances.own_guest(&server.id));
+        let should_run = incident
+            .ledger
+            .get(&server.id)
+            .is_some_and(Entry::should_run);
+        if should_run && !is_working && host_instances.exclusion(server).is_none() {
+            if poll_for_room(turn, server, host_instances) != Room::Lacking {
+                return false;
+            }
+            is_full = is_current;
+        }
+    }
+    is_full
 }
 
 /// Whether the instance fits into a host's free resources, or those are unknown.

@@ -50,10 +50,15 @@ impl Turn<'_> {
         since.is_some_and(|at| self.timer.has_passed(at, period)) && self.is_worth_escalating()
     }
 
-    /// Whether an operator should be notified of this host's trouble. An empty host has no guests to recover.
+    /// Whether an operator should be notified of this host's trouble.
     fn is_worth_escalating(&self) -> bool {
-        let may_have_instances = !self.memory.observed.has_no_instances();
-        may_have_instances && self.case.mode() != Mode::Observe
+        !self.is_idle() && self.case.mode() != Mode::Observe
+    }
+
+    /// Whether the host is known to have no guest that runs or should run.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.memory.observed.has_no_instances()
+            || self.case.impact.is_some_and(|impact| impact.is_idle)
     }
 
     pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {

@@ -125,6 +125,10 @@ fn prepare_for_incident(turn: &mut Turn<'_>, is_silent: bool, pace: Pace) {
     if is_unreachable && turn.memory.reads.rights().is_none() {
         turn.poll_rights();
     }
+    if turn.case.crash.is_some() {
+        // Such a host has no grace period in which to read this.
+        turn.poll_room();
+    }
 }
 
 /// Reads the power state of a silent host and, if it may have crashed, its BMC's event log.

@@ -309,19 +309,12 @@ fn switch_levels_on(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 impl Turn<'_> {
-    /// How long the returning host stays disabled. That doubles with each further fence within a day, since a host
-    /// that fails repeatedly harms nobody while it takes no instances.
-    pub(crate) fn probation(&self) -> Duration {
-        let repeats = self.case.recent_fences().saturating_sub(1);
-        let factor = 2_u32.saturating_pow(u32::try_from(repeats).unwrap_or(u32::MAX));
-        self.case.policy.recovery_probation.saturating_mul(factor)
-    }
-
     /// Whether the host sends heartbeats, and its storage has been reachable for the whole probation.
     pub(crate) fn has_passed_probation(&self) -> bool {
         let Storage::Reachable { since } = self.case.host.storage else {
             return false;
         };
-        self.case.host.is_alive() && self.timer.observed_for(since) >= self.probation()
+        self.case.host.is_alive()
+            && self.timer.observed_for(since) >= self.case.policy.recovery_probation
     }
 }

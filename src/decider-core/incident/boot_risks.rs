@@ -103,7 +103,7 @@ pub(crate) fn explain(turn: &Turn<'_>, incident: &Incident, risk: &BootRisk) -> 
 
 /// Describes an evacuation that Nova may still carry out.
 fn unfinished_evacuation(incident: &Incident, host_instances: HostInstances<'_>) -> Option<String> {
-    if let Some(migration) = host_instances.open_evacuation() {
+    if let Some(migration) = host_instances.evacuation_against_boot() {
         return Some(format!(
             "migration {} of {} is {}",
             migration.id, migration.instance, migration.status

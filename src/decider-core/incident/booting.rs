@@ -3,9 +3,8 @@
 //! Nothing is evacuated while a host boots, because a starting nova-compute would take that evacuation for finished. A
 //! host that does not come up must therefore not keep guests that could run elsewhere.
 //!
-//! The host was fenced, and has since been powered on by the decider or has started by itself. The functions here only
-//! give the reason for interrupting its boot; the caller powers it off. A function named `poll_` may also request a
-//! reading, which arrives in a later step.
+//! The host was fenced, and has since been powered on by the decider or has started by itself. Its power is never cut
+//! for guests that cannot leave. A function named `poll_` may request a reading, which arrives in a later step.
 
 use std::time::Duration;
 
@@ -15,18 +14,19 @@ use crate::guests::{connections, guard, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    FOLLOWING_INTERVAL, Goal, Hold, Incident, Instance, InstanceState, Power, RiskKind, Server,
-    seconds,
+    Action, BOOT_TIME, FOLLOWING_INTERVAL, Goal, Hold, Incident, Instance, InstanceState, Power,
+    RETRY_PAUSE_MAX, RiskKind, Server, seconds,
 };
 
 /// How long a BMC may still report off after it has accepted `on`.
 const POWER_ON_LAG: Duration = seconds(30);
-/// The boot time grows for this many attempts. After them, a host whose guests can run nowhere else is left on.
-const BOOT_ATTEMPTS_MAX: u32 = 3;
 
 /// Returns why a booting host must be fenced again, or None if its boot may go on. May send reads, whose results arrive
 /// in a later step.
-pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+pub(crate) fn poll_for_interruption(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+) -> Option<String> {
     // The fence is cleared when the host is powered on. While it is still set, there is no boot to interrupt.
     if incident.fence.is_some() {
         return None;
@@ -50,11 +50,19 @@ pub(crate) fn poll_for_interruption(turn: &mut Turn<'_>, incident: &Incident) ->
         return Some(risk.message.clone());
     }
     // The polls go on even while the boot may not be interrupted.
-    let boot_failure = match poll_for_power_loss(turn, incident) {
-        Some(why) => why,
-        None => poll_for_overdue_boot(turn, incident)?.to_owned(),
-    };
-    may_interrupt_boot(turn, incident).then_some(boot_failure)
+    let level_off = poll_for_power_loss(turn, incident);
+    let guests = poll_waiting_guests(turn, incident)?;
+    if !may_interrupt_boot(turn, incident) {
+        return None;
+    }
+    match level_off {
+        Some(level) if guests.movable > 0 => Some(format!("{level} reports power off")),
+        Some(level) => {
+            switch_on_again(turn, incident, level);
+            None
+        }
+        None => reason_to_end_boot(turn, incident, &guests).map(str::to_owned),
+    }
 }
 
 /// Whether the decider may act, has no request for the host in flight, and the host is not down on purpose.
@@ -64,7 +72,7 @@ fn may_interrupt_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
         && turn.case.host.excuse.is_none()
 }
 
-/// Polls the first fence level of a silent host, and describes its answer if the host is off after its power-on.
+/// Polls the first fence level of a silent host, and returns that level if the host is off after its power-on.
 fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
     if !turn.case.host.is_silent() {
         return None;
@@ -75,48 +83,38 @@ fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<Strin
     let switched_on_at = turn.memory.attempts.switched_on_at();
     let may_bmc_lag = switched_on_at.is_some_and(|at| turn.timer.age(at) < POWER_ON_LAG);
     let should_have_power = are_all_levels_switched_on && !may_bmc_lag;
-    if should_have_power && turn.fresh_power(&level) == Some(Power::Off) {
-        return Some(format!("{level} reports power off"));
-    }
-    None
+    (should_have_power && turn.fresh_power(&level) == Some(Power::Off)).then_some(level)
 }
 
-/// Returns why the decider should stop waiting for the host to boot, or None to keep waiting. A boot for which no guest
-/// waits is never cut short, since it may be a firmware update.
-fn poll_for_overdue_boot(turn: &mut Turn<'_>, incident: &Incident) -> Option<&'static str> {
-    let guests = poll_waiting_guests(turn, incident)?;
-    let host = &turn.case.host;
-    if !host.is_alive() && does_approval_end_boot(incident, &guests) {
-        return Some("the host has not come back yet, and its instances may now run elsewhere");
+/// Has the level's `on` repeated after a pause, unless a person has shut the host down.
+fn switch_on_again(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
+    let switched_on_at = turn.memory.attempts.switched_on_at();
+    if turn.timer.is_due(switched_on_at, RETRY_PAUSE_MAX) && !turn.case.host.is_down_on_purpose() {
+        incident.plan_last_power_on(&level);
+        turn.memory.attempts.forget(&Action::PowerOn { level });
     }
-
-    let answers_nowhere = host.is_silent() && !host.answers_pings();
-    let is_down = answers_nowhere || turn.finding.verdict.is_failure();
-    if !is_down {
-        return None;
-    }
-    let boot_time = allowed_boot_time(turn, incident);
-    if guests.movable > 0 && turn.timer.observed_for(incident.phase_since) >= boot_time {
-        return Some("the host has not come back, and its instances may run elsewhere");
-    }
-    if is_power_cycle_due(turn, incident, &guests, boot_time) {
-        return Some("the host has not come back");
-    }
-    None
 }
 
-/// Whether the boot seems stuck while guests need this host, either its own or those of another failed host. A power
-/// cycle may then help even if no guest can be evacuated.
-fn is_power_cycle_due(
+/// Returns why the waiting guests should be evacuated instead, or None to keep waiting.
+fn reason_to_end_boot(
     turn: &Turn<'_>,
     incident: &Incident,
     guests: &WaitingGuests,
-    boot_time: Duration,
-) -> bool {
-    let is_needed_by_guests = guests.total > 0 || power::is_room_needed(turn, incident);
-    let has_attempts_left = incident.returns < BOOT_ATTEMPTS_MAX;
-    let is_stuck = turn.case.power == Some(Power::On) && booting_for(turn, incident) >= boot_time;
-    is_needed_by_guests && has_attempts_left && is_stuck
+) -> Option<&'static str> {
+    let host = &turn.case.host;
+    if !host.is_alive() && does_approval_end_boot(incident, guests) {
+        return Some("the host has not come back yet, and its instances may now run elsewhere");
+    }
+    let is_overdue = if host.is_alive() {
+        // It has booted, so a loss of its storage gets the usual grace period.
+        turn.finding.verdict.is_failure() && turn.case.assess().is_due()
+    } else {
+        let answers_nowhere = host.is_silent() && !host.answers_pings();
+        let is_down = answers_nowhere || turn.finding.verdict.is_failure();
+        is_down && turn.timer.observed_for(incident.phase_since) >= BOOT_TIME
+    };
+    (is_overdue && guests.movable > 0)
+        .then_some("the host has not come back, and its instances may run elsewhere")
 }
 
 /// The guests that should run, and are still on the booting host.
@@ -163,32 +161,6 @@ fn does_approval_end_boot(incident: &Incident, guests: &WaitingGuests) -> bool {
         .any_instance(|instance| is_approved(instance) && instance.since >= incident.phase_since);
     let can_all_guests_move = guests.movable == guests.total;
     is_approved_during_boot && (can_all_guests_move || incident.any_instance(is_held))
-}
-
-/// The previous boot may have been interrupted only because it was slow, so each attempt gets more time: once, twice
-/// and then three times `domain_grace`. A host that is not known to have power gets no such extension.
-fn allowed_boot_time(turn: &Turn<'_>, incident: &Incident) -> Duration {
-    let first_attempt_time = turn.case.policy.domain_grace;
-    if turn.case.power == Some(Power::On) {
-        first_attempt_time * incident.returns.clamp(1, BOOT_ATTEMPTS_MAX)
-    } else {
-        first_attempt_time
-    }
-}
-
-/// Returns the time since the latest event that may have begun a boot.
-fn booting_for(turn: &Turn<'_>, incident: &Incident) -> Duration {
-    let timer = turn.timer;
-    let possible_boot_starts = [
-        turn.case.host.silent_since(),
-        turn.memory.observed.power_returned_at(),
-        turn.memory.attempts.switched_on_at(),
-    ];
-    let mut shortest = timer.observed_for(incident.phase_since);
-    for at in possible_boot_starts.into_iter().flatten() {
-        shortest = shortest.min(timer.observed_for(at));
-    }
-    shortest
 }
 
 /// Returns whether nothing rules out the evacuation of an instance that waits for the booting host. If the instance has

@@ -9,12 +9,13 @@ use ha_model::UtcTime;
 
 use super::power;
 use crate::fence::{fencing, storage_fence};
+use crate::guests::placement;
 use crate::host::observing;
 use crate::ledger;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Assessment, BLOCKED_MAX, Cause, CephClients, Ending, EventKind, Gate, GateReport, Incident,
-    Mode, NeedCode, Opener, Phase, Power, Verdict, between, seconds,
+    Announcement, Assessment, BLOCKED_MAX, Cause, CephClients, Ending, EventKind, Gate, GateReport,
+    Incident, Mode, NeedCode, Opener, Phase, Power, Verdict, between, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
@@ -70,6 +71,9 @@ pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) 
         ledger::update_goals(turn, incident, host_instances);
         let lost_disks = turn.case.host.lost_disks();
         turn.case.impact = Some(host_instances.impact(&lost_disks, Some(incident)));
+        incident.lacks_room =
+            turn.must_be_fenced() && placement::poll_for_full_cloud(turn, incident, host_instances);
+        turn.case.nova.lacks_room = incident.lacks_room;
     }
     turn.case.peers.is_room_needed = power::is_room_needed(turn, incident);
     if let Some(pace) = observing::gather_evidence(turn, Some(incident)) {
@@ -205,8 +209,8 @@ fn journal_closed_gates(turn: &mut Turn<'_>, assessment: &Assessment) {
 
 /// Raises a need for each closed gate that an operator can open.
 fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
-    if turn.case.impact.is_some_and(|impact| impact.instances == 0) {
-        // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
+    if turn.case.impact.is_some_and(|impact| impact.is_idle) {
+        // No guest is down, and the opening of the incident has told of the host.
         return;
     }
     let id = incident.id;
@@ -214,6 +218,11 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
     let mut approvable = Vec::new();
     for gate in assessment.closed_gates() {
         let Some(cause) = gate.cause else { continue };
+        if let Some((code, message)) = need_for_useless_fence(turn, cause) {
+            // Approving any other gate would open this one too.
+            turn.raise_need_with_cause(code, Some(cause), message);
+            return;
+        }
         if gate.opened_by == Some(Opener::Approval) {
             approvable.push(format!("{}: {}", gate.gate, cause.summary()));
         } else {
@@ -228,6 +237,30 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
         );
         turn.raise_need(NeedCode::Approval, message);
     }
+}
+
+/// Returns what a person can do for guests that cannot leave, unless an approved power cycle might help them.
+fn need_for_useless_fence(turn: &Turn<'_>, cause: Cause) -> Option<(NeedCode, String)> {
+    let (code, problem) = match cause {
+        Cause::NoTarget => (NeedCode::NoCapacity, "no other host can take its guests"),
+        Cause::NothingEvacuable => (NeedCode::InstancesLeft, "none of its guests can move"),
+        _ => return None,
+    };
+    let case = &turn.case;
+    let remedy = if case.has_duplicates() {
+        return None;
+    } else if case.host.announcement == Some(Announcement::Poweroff) {
+        "the host was shut down, so switch it on"
+    } else if case.is_booting(turn.finding.verdict) {
+        "the host has not finished its boot, so check its console"
+    } else if case.host.is_alive() {
+        "repair the host's storage"
+    } else if case.can_be_cycled() {
+        return None;
+    } else {
+        "check the host's power"
+    };
+    Some((code, format!("{problem}; {remedy}")))
 }
 
 /// Asks an operator to remove the cause of a closed gate that no approval opens.
@@ -248,8 +281,7 @@ fn raise_need_for_remedy(
         turn.raise_need_with_cause(NeedCode::Identity, Some(cause), message);
         return;
     }
-    let is_openstack_overdue =
-        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= BLOCKED_MAX;
+    let is_openstack_overdue = turn.timer.age(incident.opened_at) >= BLOCKED_MAX;
     match cause {
         Cause::OpenStackUnavailable if is_openstack_overdue => {
             let message = format!(

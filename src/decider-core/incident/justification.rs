@@ -3,14 +3,15 @@
 //! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
 //! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
 //!
-//! [`recheck`] reaches a [`Decision`] and applies it. There are two situations:
+//! [`recheck`] reaches a [`Decision`] and applies it. There are three situations:
 //!
 //! - The host was never fenced. Then the usual conditions must still hold: a failure verdict, an ended grace period,
 //!   and open gates.
 //! - It was fenced before, and runs again. Then it is fenced only if it might write to the disks of a guest that has
 //!   been evacuated, or might execute an outdated request from its message queue.
+//! - It is being cycled for its [open records](super::open_records). Then it must still be empty.
 
-use super::{boot_risks, failed, power};
+use super::{boot_risks, failed, open_records, power};
 use crate::fence::{fencing, storage_fence};
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
@@ -54,6 +55,9 @@ fn decide(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
     if has_sent_fence_request {
         return Decision::Proceed;
     }
+    if incident.is_cycling && incident.phase == Phase::Fencing {
+        return decide_cycle(turn, incident);
+    }
     // A round tries each level once, and a pause follows if all have failed. Proceeding during that pause sends
     // nothing, and only lets the caller start the next round when it is due.
     let is_between_rounds =
@@ -68,6 +72,22 @@ fn decide(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
         return Decision::Proceed;
     }
     decide_repeated_fence(turn, incident)
+}
+
+/// Decides about the power cycle of a healthy host, which is given up at the first obstacle.
+fn decide_cycle(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
+    turn.poll_services(Pace::URGENT);
+    ledger::poll_survey(turn, Some(incident), Pace::URGENT);
+    let (Some(host_instances), Some(_)) = (turn.fresh_host_instances(), turn.fresh_service())
+    else {
+        turn.note_wait("Nova has not shown that the host is still empty");
+        return Decision::Wait;
+    };
+    if open_records::is_cycle_harmless(turn, host_instances) && incident.levels_off.is_empty() {
+        return Decision::Proceed;
+    }
+    turn.enter_phase(incident, Phase::Recovering, "the power cycle is given up");
+    Decision::LeftBooting
 }
 
 /// Decides about a fence that has never been confirmed. Nothing has been evacuated yet, so the verdict, the grace

@@ -6,6 +6,7 @@ pub(super) mod drill;
 pub(super) mod failed;
 pub(super) mod justification;
 pub(super) mod next_command;
+mod open_records;
 pub(super) mod orders;
 pub(super) mod phases;
 pub(super) mod power;

@@ -17,17 +17,19 @@
 //! - back to `fenced`: a host that was only blocklisted is confirmed off.
 //! - from `fenced` on → `recovering`: `recover` was ordered, or `power` wants the host on.
 //! - `recovering` → `releasing`: the host has booted, and has passed its probation or has guests to start.
-//! - `recovering` → `fencing`: the host runs a duplicate, or its return has failed or proved unsafe.
+//! - `recovering` → `fencing`: the host runs a duplicate, its return has failed or proved unsafe, or it has
+//!   [open records](super::open_records).
 //! - `releasing` → `failed`: it has failed again, or runs a duplicate.
 //!
 //! `draining` describes the phases of a drain.
 
 use super::{
-    boot_risks, drill, failed, justification, power, queued, recovering, releasing, watchdog,
+    boot_risks, drill, failed, justification, open_records, power, queued, recovering, releasing,
+    watchdog,
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{connections, evacuating, lost_requests, reconciler, reserves};
+use crate::guests::{connections, evacuating, instance_needs, lost_requests, reconciler, reserves};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;
@@ -103,7 +105,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     queued::track_departures(turn, incident);
     if let Some(host_instances) = turn.host_instances() {
-        let is_cleaned_up = host_instances.is_cleaned_up();
+        let is_cleaned_up = host_instances.unclosed_records() == 0;
         turn.memory.observed.on_evacuations_surveyed(is_cleaned_up);
     }
     storage_fence::track_entries(turn, incident);
@@ -160,6 +162,9 @@ fn report_if_unable_to_act(turn: &mut Turn<'_>, incident: &Incident) {
 
 /// Runs the incident's current phase once: checks the host, brings it to its wanted state, and does the phase's work.
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if incident.phase >= Phase::Recovering {
+        incident.is_cycling = false;
+    }
     // A host can fail while it is being drained. Once it has been fenced, the incident is a failover, and the drain is
     // dropped so that it is not resumed later.
     if incident.fenced_at.is_some() {
@@ -190,7 +195,9 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Evacuated if incident.drill.is_some() => return_drilled_host(turn, incident),
         Phase::Evacuating | Phase::Evacuated => {
             evacuating::advance(turn, incident);
+            open_records::count_before_boot(turn, incident);
             power::return_if_wanted(turn, incident);
+            instance_needs::raise_needs(turn, incident, power::is_expected_back(turn, incident));
         }
         Phase::Recovering => recovering::advance(turn, incident),
         Phase::Releasing => releasing::advance(turn, incident, is_as_wanted),

@@ -3,11 +3,10 @@
 //! A host must stay off while its boot has a [risk](super::boot_risks). Otherwise:
 //!
 //! - A host that starts by itself is left on ([`try_leave_on`]).
-//! - A host that the decider has switched off is powered on when a guest needs it, or after `return_fenced_after`.
-//! - A host that was found off is powered on when a guest needs it and `return_stranded_after` has passed.
+//! - A host that a person has switched off stays off.
+//! - Any other is powered on when a guest needs it, or after `return_fenced_after` ([`return_if_wanted`]).
 //!
-//! [`return_if_wanted`] handles the last two. In all three cases the incident moves to the phase `recovering`, where
-//! `booting` watches the host.
+//! A host that has power moves to the phase `recovering`, where `booting` watches it.
 //!
 //! A *stray* domain is one on this host whose instance has left.
 
@@ -18,7 +17,8 @@ use crate::fence::fencing;
 use crate::guests::connections;
 use crate::turn::Turn;
 use crate::{
-    Entry, Fence, Goal, Guest, Hold, Incident, Instance, Phase, Power, Timer, between, seconds,
+    BLOCKED_MAX, BOOT_TIME, Entry, Goal, Guest, Hold, Incident, Instance, Phase, Power, WAIT_MAX,
+    retry_pause, seconds,
 };
 
 /// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
@@ -40,7 +40,7 @@ impl Incident {
     }
 }
 
-/// Records when the host was found off, and whether it is the decider that switches it off.
+/// Records when the host was found off.
 pub(crate) fn track_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     // A host is blocklisted when its power levels fail, for example because its BMC has lost power with it. A new
     // leader has not seen that happen. If the host does not respond, it therefore assumes in its first step that the
@@ -53,7 +53,6 @@ pub(crate) fn track_power(turn: &mut Turn<'_>, incident: &mut Incident) {
         Some(Power::Off) if incident.phase != Phase::Recovering => {
             incident.on_found_off(turn.timer.now);
         }
-        Some(Power::On) if turn.is_powering_off() => incident.on_found_on_during_power_off(),
         Some(Power::On) => incident.on_found_on(),
         _ if turn.case.host.is_alive() => incident.on_found_on(),
         _ => {}
@@ -119,30 +118,50 @@ pub(crate) fn runs_old_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Begins to power a fenced host on if it is wanted, and nothing requires it to be off.
 pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_down_on_purpose = turn.case.host.excuse.is_some();
-    if !incident.is_evacuating() || !turn.may_act() || is_down_on_purpose {
+    if !incident.is_evacuating() || !may_switch_on(turn, incident) {
         return;
     }
-    let is_auto_recovery_due =
-        is_evacuated_for(turn.timer, incident, turn.case.policy.auto_recover_after);
-    let power_on_reason = reason_to_power_on(turn, incident);
-    if !is_auto_recovery_due && power_on_reason.is_none() {
+    let Some(why) = reason_to_power_on(turn, incident) else {
         return;
-    }
+    };
     // The deletion may yet free an instance whose volume is `detaching`.
     if turn.host_instances().is_none() || incident.awaits_queue_deletion(turn.timer) {
         return;
     }
     boot_risks::update(turn, incident);
-    if let Some(risk) = incident.boot_risks.iter().flatten().next() {
-        turn.note_wait(format!("the host stays off: {}", risk.message));
-        return;
+    match incident.boot_risks.iter().flatten().next() {
+        Some(risk) => turn.note_wait(format!("the host stays off: {}", risk.message)),
+        None => begin_return(turn, incident, why),
     }
-    match power_on_reason {
-        Some(why) => begin_return(turn, incident, why),
-        // `auto_recover_after` acts like the command `recover`, so `booting` does not watch this return.
-        None => turn.enter_phase(incident, Phase::Recovering, "automatic recovery is due"),
+}
+
+/// Whether the decider can switch the fenced host on, and no person has switched it off.
+fn may_switch_on(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // A host that is only blocklisted may still have power, or an `off` may be on its way.
+    let is_seen_off = turn.case.power == Some(Power::Off) && !turn.is_powering_off();
+    let is_off = !incident.is_storage_fenced() || is_seen_off;
+    let is_left_to_a_person =
+        incident.is_confirmed_by_operator() || turn.case.host.is_down_on_purpose();
+    turn.may_act() && is_off && !is_left_to_a_person
+}
+
+/// Whether the host is booting or is about to be switched on, so that no person has to act for a guest that cannot
+/// leave it.
+pub(crate) fn is_expected_back(turn: &Turn<'_>, incident: &Incident) -> bool {
+    if incident.is_returning_by_itself() {
+        let has_power = incident.levels_off.is_empty() && turn.case.power != Some(Power::Off);
+        let limit = if has_power { BOOT_TIME } else { BLOCKED_MAX };
+        return !turn.case.host.is_down_on_purpose()
+            && turn.timer.is_within(incident.phase_since, limit);
     }
+    // The host waits for the other instances to leave.
+    let is_first_fence_recent = incident
+        .fenced_at
+        .is_some_and(|at| turn.timer.is_within(at, WAIT_MAX));
+    is_first_fence_recent
+        && incident.returns == 0
+        && may_switch_on(turn, incident)
+        && incident.boot_risk(|kind| !kind.usually_ends()).is_none()
 }
 
 /// Enters `recovering` for a return that no operator has ordered, and counts the attempt.
@@ -152,39 +171,22 @@ fn begin_return(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     turn.enter_phase(incident, Phase::Recovering, why);
 }
 
-/// Whether the evacuation ended at least `period` ago. Without a period, that is never the case.
-fn is_evacuated_for(timer: Timer, incident: &Incident, period: Option<Duration>) -> bool {
-    incident.phase == Phase::Evacuated
-        && period.is_some_and(|period| timer.observed_for(incident.phase_since) >= period)
-}
-
 /// Returns why a host that is off should be powered on now.
 fn reason_to_power_on(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
-    let policy = &turn.case.policy;
-    let fence = incident.fence.as_ref()?;
-    // An operator who has confirmed the fence may be working on the machine.
-    if incident.is_confirmed_by_operator() {
-        return None;
+    if incident.is_cycling {
+        return Some("the next boot closes more records");
     }
-    // A host that is only blocklisted may still have power, or an `off` may be on its way. It is powered on only once
-    // it is seen off with no `off` under way.
-    let is_seen_off = turn.case.power == Some(Power::Off) && !turn.is_powering_off();
-    if incident.is_storage_fenced() && !is_seen_off {
-        return None;
-    }
-
-    if may_return_for_guests(turn, incident, fence)
+    // After a return has failed, the evacuations get time for another attempt.
+    let fenced_for = turn.timer.age(incident.fence.as_ref()?.at);
+    if fenced_for >= retry_pause(incident.returns)
         && !may_guest_leave_soon(turn, incident)
         && let Some(why) = reason_guests_need_host(turn, incident)
     {
         return Some(why);
     }
-    // If `auto_recover_after` is set, it replaces `return_fenced_after`.
-    let returns_routinely = incident.is_switched_off && policy.auto_recover_after.is_none();
-    if returns_routinely && is_evacuated_for(turn.timer, incident, policy.return_fenced_after) {
-        return Some("automatic recovery is due");
-    }
-    None
+    let is_due = incident.phase == Phase::Evacuated
+        && turn.timer.observed_for(incident.phase_since) >= turn.case.policy.return_fenced_after?;
+    is_due.then_some("automatic recovery is due")
 }
 
 /// Returns why guests need this host, if they do: its own, or those of another failed host.
@@ -201,25 +203,6 @@ fn reason_guests_need_host(turn: &Turn<'_>, incident: &Incident) -> Option<&'sta
         return Some("the guests of another host need room");
     }
     None
-}
-
-/// Whether a guest that needs the host may have it powered on. A host that the decider has switched off is available at
-/// once. One that was found off waits for `return_stranded_after`, since someone may be working on it.
-fn may_return_for_guests(turn: &Turn<'_>, incident: &Incident, fence: &Fence) -> bool {
-    let Some(wait) = turn.case.policy.return_stranded_after else {
-        return false;
-    };
-    if incident.is_switched_off {
-        return true;
-    }
-    // The wait normally counts from the fence. It counts from when the host was found off if that was after the fence,
-    // or more than `CONFIRM_TIMEOUT` before it, as when a closed gate has delayed the fence.
-    let off_since = match incident.found_off_at {
-        Some(found_at) if found_at > fence.at => found_at,
-        Some(found_at) if between(found_at, fence.at) > fencing::CONFIRM_TIMEOUT => found_at,
-        _ => fence.at,
-    };
-    turn.timer.observed_for(off_since) >= wait
 }
 
 /// Whether a guest that should run may be about to leave. The power-on waits for such a guest, because nothing is
@@ -278,7 +261,7 @@ fn has_guests_without_room(turn: &Turn<'_>, other: &Incident) -> bool {
     // If no host at all could take its guests, the gate `benefit` keeps the other host from being fenced. None of its
     // instances is then marked as lacking room, so its ledger is checked for guests that should run.
     let is_unfenced_for_lack_of_targets =
-        other.phase == Phase::Failed && turn.case.nova.targets == 0;
+        other.phase == Phase::Failed && (turn.case.nova.targets == 0 || other.lacks_room);
     if is_unfenced_for_lack_of_targets && other.ledger.values().any(Entry::should_run) {
         return true;
     }

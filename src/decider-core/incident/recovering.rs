@@ -6,17 +6,14 @@
 
 use std::time::Duration;
 
-use super::{boot_risks, booting};
+use super::{boot_risks, booting, open_records, power};
 use crate::fence::{fencing, storage_fence, unblocking};
 use crate::guests::{instance_needs, reconciler};
 use crate::host::wanted;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{FOLLOWING_INTERVAL, Incident, NeedCode, Phase, RiskKind, seconds};
-
-/// How long a host may take to boot before an operator is notified.
-pub(crate) const BOOT_TIMEOUT: Duration = seconds(30 * 60);
+use crate::{BOOT_TIME, FOLLOWING_INTERVAL, Incident, NeedCode, Phase, RiskKind};
 
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -32,7 +29,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         if incident.phase != Phase::Recovering {
             return;
         }
-        instance_needs::raise_needs(turn, incident);
+        instance_needs::raise_needs(turn, incident, power::is_expected_back(turn, incident));
     }
     watch_blocklist(turn, incident);
     if incident.phase != Phase::Recovering {
@@ -97,8 +94,7 @@ fn was_returned_to_service(turn: &Turn<'_>, incident: &Incident) -> bool {
 /// Ends a return that no operator has ordered, if the host is in maintenance or must be fenced again.
 fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_still_fenced = incident.fence.is_some();
-    let is_down_on_purpose = turn.case.host.excuse.is_some();
-    if is_still_fenced && is_down_on_purpose {
+    if is_still_fenced && turn.case.host.is_down_on_purpose() {
         let why = "not powering on: the host is in maintenance";
         turn.enter_phase(incident, Phase::Evacuating, why);
         return;
@@ -163,7 +159,9 @@ fn await_return(
     let is_fence_undone = incident.blocklist.is_none() && incident.levels_off.is_empty();
     let is_back = turn.case.host.is_healthy() && progress.has_rebooted && is_fence_undone;
     let may_release = progress.is_complete() || can_start_waiting_guests(incident, host_instances);
-    if is_back && may_release {
+    if is_back && open_records::is_another_boot_needed(turn, incident) && !progress.is_overdue {
+        open_records::cycle_once_started(turn, incident);
+    } else if is_back && may_release {
         begin_releasing(turn, incident, &progress);
     } else {
         report_what_is_missing(turn, incident, &progress);
@@ -188,14 +186,16 @@ impl Progress {
         host_instances: Option<HostInstances<'_>>,
         waited: Duration,
     ) -> Progress {
-        // A host that was fenced repeatedly has a longer probation, and gets that much more time.
-        let probation_extension = turn.probation() - turn.case.policy.recovery_probation;
+        let mut limit = BOOT_TIME;
+        if turn.case.host.is_healthy() {
+            limit += turn.case.policy.recovery_probation;
+        }
         Progress {
             has_rebooted: incident.boot_id.is_none()
                 || turn.has_rebooted(incident.boot_id.as_ref()),
             has_passed_probation: turn.has_passed_probation(),
             has_cleaned_up: host_instances.map(HostInstances::is_cleaned_up),
-            is_overdue: waited >= BOOT_TIMEOUT + probation_extension,
+            is_overdue: waited >= limit,
         }
     }
 

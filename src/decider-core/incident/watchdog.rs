@@ -7,17 +7,12 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use super::recovering;
 use crate::drain::migrating;
 use crate::turn::Turn;
 use crate::{
-    Assessment, BLOCKED_MAX, Cause, Incident, Instance, Mode, Need, NeedCode, Phase, Timer,
+    Assessment, BLOCKED_MAX, BOOT_TIME, Cause, Incident, Instance, Mode, Need, NeedCode, Phase,
     WAIT_MAX, between, seconds,
 };
-
-/// How long a fence may take to begin once it is possible. An unfenced host is escalated to an operator no earlier than
-/// this long after its grace period, even if `WAIT_MAX` has passed.
-const GRACE_SLACK: Duration = seconds(60);
 
 /// How long an incident may go without progress.
 const STALLED_AFTER: Duration = seconds(15 * 60);
@@ -74,9 +69,8 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
         return None;
     }
     let is_moving = incident.any_instance(Instance::is_in_flight);
-    let boot_time = recovering::BOOT_TIMEOUT + turn.probation();
-    let is_empty_host =
-        turn.memory.observed.has_no_instances() && !incident.has_guests_to_start_or_stop();
+    let boot_time = BOOT_TIME + turn.case.policy.recovery_probation;
+    let is_idle_host = turn.is_idle() && !incident.has_guests_to_start_or_stop();
     let is_in_harmless_maintenance =
         turn.is_return_held_by_maintenance(incident) && !incident.has_waiting_guests();
     match incident.phase {
@@ -84,8 +78,8 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
         Phase::Evacuated | Phase::Drained => None,
         // No drain will start.
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => None,
-        // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed if is_empty_host => None,
+        // No guest waits for the fence.
+        Phase::Failed if is_idle_host => None,
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
         // Someone is working on the host, and no guest waits for it.
@@ -103,7 +97,11 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
 /// Escalates to an operator if the host stays down without being fenced, unless the incident is already escalated.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
-    if !is_unfenced || !turn.outbox.needs().is_empty() {
+    if !is_unfenced {
+        return;
+    }
+    if !turn.outbox.needs().is_empty() {
+        turn.memory.watchdog.on_fence_held(turn.timer.now);
         return;
     }
     // A host without a failure verdict still counts as down if it does not respond. Missing evidence does not show that
@@ -114,15 +112,12 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     }
     let assessment = turn.case.assess();
-    if is_fence_under_way(turn.timer, incident, &assessment) {
-        return;
+    let grace = assessment.grace.as_ref();
+    if grace.is_some_and(|grace| grace.remaining_seconds > 0) {
+        turn.memory.watchdog.on_fence_held(turn.timer.now);
     }
-    let grace_period = assessment
-        .grace
-        .map_or(Duration::ZERO, |grace| seconds(grace.seconds));
-    // A need that has been raised stays, even if the grace period has grown since.
-    let was_reported = incident.has_need(NeedCode::NotFenced);
-    if was_reported || turn.is_overdue_for_escalation(grace_period + GRACE_SLACK) {
+    // A need that has been raised stays, even if the grace period has started again since.
+    if incident.has_need(NeedCode::NotFenced) || !is_fence_under_way(turn, incident, &assessment) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
             incident.host
@@ -131,18 +126,19 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-/// Whether the fence may still come without an operator: the phase has just begun, or only Ceph's answer is missing.
-fn is_fence_under_way(timer: Timer, incident: &Incident, assessment: &Assessment) -> bool {
+/// Whether the fence may still come without an operator: it has only just become possible, or only Ceph's answer is missing.
+fn is_fence_under_way(turn: &Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+    let timer = turn.timer;
     if incident.phase == Phase::Fencing {
         return !timer.has_passed(incident.phase_since, WAIT_MAX);
     }
     // Only a host that must be fenced has a grace period.
     let must_be_fenced = assessment.grace.is_some();
-    let has_phase_just_begun = !timer.has_passed(incident.phase_since, GRACE_SLACK);
+    let fence_held_at = turn.memory.watchdog.fence_held_at();
+    let due_since = fence_held_at.map_or(incident.phase_since, |at| at.max(incident.phase_since));
     // Such a gate opens by itself when the host's Ceph sessions time out.
-    let awaits_only_ceph = assessment.is_due()
-        && assessment
-            .closed_gates()
-            .all(|gate| gate.cause == Some(Cause::AwaitingCeph));
-    must_be_fenced && (has_phase_just_begun || awaits_only_ceph)
+    let mut closed_gates = assessment.closed_gates().peekable();
+    let awaits_only_ceph = closed_gates.peek().is_some()
+        && closed_gates.all(|gate| gate.cause == Some(Cause::AwaitingCeph));
+    must_be_fenced && (!timer.has_passed(due_since, BLOCKED_MAX) || awaits_only_ceph)
 }

@@ -76,6 +76,9 @@ pub struct NovaView {
     /// The number of reserved hosts that a failover could enable.
     #[serde(default)]
     pub reserves: usize,
+    /// Whether Placement shows no room for any guest that an evacuation would recover.
+    #[serde(default)]
+    pub lacks_room: bool,
 }
 
 /// The state of the wait for a kdump notice.

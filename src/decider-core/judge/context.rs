@@ -206,6 +206,8 @@ impl Context<'_> {
             resumed_at: services.resumed_at,
             targets: services.targets.count(&host.hosting, service),
             reserves,
+            // This is filled in when the host is processed.
+            lacks_room: false,
         }
     }
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
 use crate::{
-    Cause, CephClients, FenceImpact, Gate, GateReport, History, Mode, Opener, Power, ProbeResult,
-    Verdict, seconds,
+    Announcement, BOOT_TIME, Cause, CephClients, CrashKind, FenceImpact, Gate, GateReport, History,
+    Mode, Opener, Power, ProbeResult, Verdict, seconds,
 };
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
@@ -33,7 +33,7 @@ const GATES: [(Gate, Check); 9] = [
 
 /// Fencing a host that still runs needs approval once it was fenced this many times within `FLAPPING_PERIOD`.
 const FENCES_MAX: usize = 2;
-/// How long a past fence counts for the gate `flapping`, and lengthens the host's probation.
+/// How long a past fence counts for the gate `flapping`.
 pub(crate) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
 
 /// Nova counts as unresponsive when its last service listing is older than this. The value equals two idle poll
@@ -244,12 +244,15 @@ fn check_mass_failure(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         return Ok(detail);
     }
     // The gate would be closed now. Ended Ceph sessions can still open it, because they are independent evidence of the
-    // failure. That applies only to a host that is dead or off, and only if fewer than half of the hosts have failed.
+    // failure. That applies only if fewer than half of the hosts have failed.
     let is_minority = 2 * failed < size;
-    if !is_minority || !is_dead_or_off(verdict) {
+    if !is_minority {
         return closed_with(Cause::MassFailure, detail);
     }
-    if case.ceph_clients.has_no_session() {
+    // A host that still runs may have guests that work without a session.
+    let is_proven = case.ceph_clients == CephClients::Gone
+        || (is_dead_or_off(verdict) && case.ceph_clients.has_no_session());
+    if is_proven {
         Ok(detail + ceph_remark)
     } else {
         closed_until_ceph_answers(case, Cause::MassFailure, detail + ceph_remark)
@@ -303,7 +306,7 @@ fn check_converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed>
 
 impl Case {
     /// How often the host was fenced within the last day.
-    pub(crate) fn recent_fences(&self) -> usize {
+    fn recent_fences(&self) -> usize {
         self.record
             .fences
             .iter()
@@ -398,8 +401,7 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
     // If an evacuation gets no guest running, the fence can still help as the first half of a power cycle, after which
     // the guests start on this host.
-    let is_evacuation_futile = impact.recoverable_to_run() == 0 || !has_target(case);
-    if is_evacuation_futile && is_power_cycle_due(case, verdict, impact) {
+    if case.is_evacuation_futile() && is_power_cycle_due(case, verdict, impact) {
         return Ok(format!(
             "{detail}; the host is powered on again for waiting guests"
         ));
@@ -416,9 +418,43 @@ fn unblocks_other_incident(verdict: Verdict, impact: FenceImpact) -> bool {
     impact.incoming > 0 && !stops_working_guests
 }
 
-/// Whether another host is enabled, or is a reserve that can be enabled.
-fn has_target(case: &Case) -> bool {
-    case.nova.targets + case.nova.reserves > 0
+impl Case {
+    /// Whether another host is enabled and may have room, or is a reserve that can be enabled.
+    fn has_target(&self) -> bool {
+        (self.nova.targets > 0 && !self.nova.lacks_room) || self.nova.reserves > 0
+    }
+
+    /// Whether the host's instances are known, and an evacuation would get none of its guests running.
+    pub(super) fn is_evacuation_futile(&self) -> bool {
+        self.impact
+            .is_some_and(|impact| impact.recoverable_to_run() == 0 || !self.has_target())
+    }
+
+    /// Whether the host's first fence level reports power, or does not answer and has another level behind it.
+    pub(crate) fn can_be_cycled(&self) -> bool {
+        match self.power {
+            Some(power) => power == Power::On,
+            None => self.levels().count() > 1,
+        }
+    }
+
+    /// Whether the silent host has announced a reboot, or seems to boot.
+    pub(crate) fn is_booting(&self, verdict: Verdict) -> bool {
+        self.host.announcement == Some(Announcement::Reboot) || self.seems_to_boot(verdict)
+    }
+
+    /// Whether the host is dead with its power on, and has regained its power, has been reset, or is among the last
+    /// to return after most hosts were down.
+    pub(super) fn seems_to_boot(&self, verdict: Verdict) -> bool {
+        let was_reset = self
+            .proven_crash()
+            .is_some_and(|kind| kind != CrashKind::Panic);
+        let have_most_returned =
+            self.peers.is_widespread && 2 * self.peers.failed < self.peers.cluster_size;
+        verdict == Verdict::FailedDead
+            && self.power == Some(Power::On)
+            && (self.powered_at.is_some() || was_reset || have_most_returned)
+    }
 }
 
 /// Closes the gate `benefit` unless evacuating the host's instances is possible and worth the fence.
@@ -429,13 +465,16 @@ fn check_evacuation_helps(
     detail: String,
 ) -> Result<String, Closed> {
     if impact.recoverable == 0 {
-        return if impact.without_rights > 0 {
-            closed_with(Cause::MissingRights, detail)
+        let cause = if impact.awaiting_services > 0 {
+            Cause::OpenStackUnavailable
+        } else if impact.without_rights > 0 {
+            Cause::MissingRights
         } else {
-            closed_with(Cause::NothingEvacuable, detail)
+            Cause::NothingEvacuable
         };
+        return closed_with(cause, detail);
     }
-    if !has_target(case) {
+    if !case.has_target() {
         return closed_with(Cause::NoTarget, detail);
     }
     // Moving only stopped instances does not justify cutting a host's power. If the host is already off, the fence
@@ -464,37 +503,36 @@ fn describe_impact(case: &Case, impact: FenceImpact) -> String {
     if case.nova.reserves > 0 {
         detail += &format!("; reserved hosts: {}", case.nova.reserves);
     }
+    if case.nova.lacks_room {
+        detail += "; none has room";
+    }
     if impact.without_rights > 0 {
-        detail += &format!("; without proven rights: {}", impact.without_rights);
+        detail += &format!("; without the rights: {}", impact.without_rights);
+    }
+    if impact.awaiting_services > 0 {
+        let count = impact.awaiting_services;
+        detail += &format!("; waiting for an OpenStack service: {count}");
     }
     detail
 }
 
-/// Whether the host should be power-cycled for guests that wait for it, because it has not come back by itself.
+/// Whether the host should be fenced and switched on again, for guests that wait for it.
 ///
-/// A host that is off gets `return_stranded_after` to do so. One that is dead or hung with its power on gets the long
-/// grace period, and is left alone if it has a guest that must never be stopped.
+/// A host that is off is available at once. One that is silent with its power on may be booting, so it gets the boot
+/// time. It is left alone if it is known to be booting, or has no guest that should run.
 fn is_power_cycle_due(case: &Case, verdict: Verdict, impact: FenceImpact) -> bool {
-    // Without this option, no host is powered on for a guest.
-    let Some(return_after) = case.policy.return_stranded_after else {
-        return false;
-    };
-    let are_guests_waiting = impact.wanted > 0 || case.peers.is_room_needed;
-    if !are_guests_waiting {
-        return false;
+    let is_shut_down = case.host.announcement == Some(Announcement::Poweroff);
+    if verdict == Verdict::FailedPoweredOff {
+        let is_needed = impact.wanted > 0 || case.peers.is_room_needed;
+        return is_needed && !is_shut_down;
     }
     let is_down_with_power =
-        matches!(verdict, Verdict::FailedDead | Verdict::Hung) && case.power == Some(Power::On);
-    let wait = if verdict == Verdict::FailedPoweredOff {
-        return_after
-    } else if is_down_with_power && impact.never_stop == 0 {
-        case.policy.domain_grace
-    } else {
-        return false;
-    };
-    // The wait starts again when the power returns, since the host may then be booting.
-    let waiting_since = case.failure_began_at().max(case.powered_at);
-    waiting_since.is_some_and(|since| case.timer().observed_for(since) >= wait)
+        matches!(verdict, Verdict::FailedDead | Verdict::Hung) && case.can_be_cycled();
+    let is_left_alone = is_shut_down || case.is_booting(verdict) || impact.never_stop > 0;
+    let has_had_time_to_boot = case
+        .failure_began_at()
+        .is_some_and(|since| case.timer().observed_for(since) >= BOOT_TIME);
+    is_down_with_power && impact.wanted > 0 && !is_left_alone && has_had_time_to_boot
 }
 
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::case::{Case, KdumpWait};
-use crate::{Grace, KDUMP_WAIT, Verdict, between};
+use crate::{BOOT_TIME, Grace, KDUMP_WAIT, Verdict, between};
 
 /// Returns the host's grace period and how much of it remains; None if there is no failure to wait out.
 ///
@@ -23,7 +23,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     let failure_age = failure_evidence_age(case, verdict)?;
 
     let has_proven_crash = verdict == Verdict::FailedDead && case.proven_crash().is_some();
-    let mut period = if has_proven_crash && !may_be_about_to_boot {
+    let mut period = if has_proven_crash && !may_be_about_to_boot && !needs_its_host(case) {
         Period::NONE
     } else {
         Period::usual_or_long(case, verdict, failure_age)
@@ -62,7 +62,10 @@ impl Period {
         if restart_by_other_host(case, verdict).is_some() {
             notes.push("restarted when another host returned".to_owned());
         }
-        let length = usual.length.max(case.policy.domain_grace);
+        let mut length = usual.length.max(case.policy.domain_grace);
+        if case.seems_to_boot(verdict) {
+            length = length.max(BOOT_TIME);
+        }
         let elapsed = elapsed_in_long_period(case, verdict, failure_age);
         Period {
             length,
@@ -188,6 +191,8 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
         "most hosts were down at once"
     } else if is_dead && case.has_lost_an_observer() {
         "an observer is silent too"
+    } else if is_dead && needs_its_host(case) {
+        "it may be booting, and its guests can run nowhere else"
     } else if is_dead && is_booting_with_immovable_guests(case) {
         "its power has returned, and guests can run nowhere else"
     } else if verdict == Verdict::FailedStorage && case.is_recovering_late() {
@@ -196,6 +201,17 @@ fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
         return None;
     };
     Some(why.to_owned())
+}
+
+/// Whether the host has power, and only its boot can help its guests. After an announced reboot, it has had its time.
+fn needs_its_host(case: &Case) -> bool {
+    let has_waiting_guests = case
+        .impact
+        .is_some_and(|impact| impact.wanted > 0 && impact.incoming == 0);
+    has_waiting_guests
+        && case.is_evacuation_futile()
+        && case.can_be_cycled()
+        && case.host.announcement.is_none()
 }
 
 /// Whether the host's power has returned after the usual grace period, and some of its guests cannot move. Those guests

@@ -67,9 +67,19 @@ impl Release {
 pub(crate) struct Watchdog {
     /// When the incident last had a need other than the watchdog's. The watchdog stays quiet for a while after that.
     other_need_at: Option<UtcTime>,
+    /// When a grace period or an escalated cause last held up the host's fence.
+    fence_held_at: Option<UtcTime>,
 }
 
 impl Watchdog {
+    pub(crate) fn fence_held_at(&self) -> Option<UtcTime> {
+        self.fence_held_at
+    }
+
+    pub(crate) fn on_fence_held(&mut self, now: UtcTime) {
+        self.fence_held_at = Some(now);
+    }
+
     pub(crate) fn other_need_at(&self) -> Option<UtcTime> {
         self.other_need_at
     }

@@ -244,8 +244,13 @@ impl<'a> HostInstances<'a> {
             return false;
         }
         // The source may have renamed the instance's directory, so an evacuation would rebuild a disk in there from the
-        // image. Only RBD images and volumes are safe.
-        self.own_guest(&server.id)
+        // image.
+        self.has_no_disk_in_directory(&server.id)
+    }
+
+    /// Whether the instance's guest is known to have only RBD images and volumes.
+    pub(super) fn has_no_disk_in_directory(self, id: &str) -> bool {
+        self.own_guest(id)
             .and_then(|guest| guest.nova_storage.as_ref())
             .is_some_and(|stores| stores.iter().all(|store| store.starts_with("rbd:")))
     }

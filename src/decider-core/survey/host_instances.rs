@@ -17,8 +17,8 @@ use crate::memory::services::Services;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Candidates, GuestStorage, Targets};
 use crate::{
-    Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight, Prospect,
-    Right, Samples, Server, Stored, Survey,
+    Access, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight,
+    Prospect, Right, Samples, Server, Stored, Survey,
 };
 
 const PRIORITY_KEY: &str = "ha_priority";
@@ -38,6 +38,8 @@ const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 pub struct FenceImpact {
     /// The number of instances that Nova has on the host, or of active guests that its agent reports if that is higher.
     pub instances: usize,
+    /// Whether the host has no guest that runs or should run.
+    pub is_idle: bool,
     /// The number of instances that may be evacuated, whether or not they were running.
     pub recoverable: usize,
     /// The number of instances that should run, whether or not they are recoverable.
@@ -52,8 +54,10 @@ pub struct FenceImpact {
     pub independent: usize,
     /// The number of guests with I/O errors. They count as affected regardless of their disks.
     pub io_errors: usize,
-    /// The number of instances that would be recoverable if a permission were not missing or unverified.
+    /// The number of instances that would be recoverable if a permission were not missing.
     pub without_rights: usize,
+    /// The number of instances that may be recoverable once a service answers the test of a permission.
+    pub awaiting_services: usize,
     /// Whether a recoverable instance needs a permission that has not been tested yet.
     pub is_unchecked: bool,
     /// The number of recoverable instances that were not running.
@@ -305,6 +309,7 @@ impl<'a> HostInstances<'a> {
             ..FenceImpact::default()
         };
         let to_recover = self.count_instances(&mut impact, incident);
+        impact.is_idle = impact.wanted == 0 && !self.own_guests().any(Guest::is_active);
         self.count_duplicates(&mut impact);
         self.count_affected_guests(&mut impact, lost, to_recover);
         impact
@@ -331,6 +336,9 @@ impl<'a> HostInstances<'a> {
                     } else {
                         impact.stopped += 1;
                     }
+                }
+                Some(Exclusion::Ineligible(Obstacle::Right(_, Access::Unverified(_)))) => {
+                    impact.awaiting_services += 1;
                 }
                 Some(Exclusion::Ineligible(Obstacle::Right(..))) => impact.without_rights += 1,
                 Some(_) => {}

@@ -113,6 +113,33 @@ impl<'a> HostInstances<'a> {
             .find(|migration| migration.is_open() && !self.is_obsolete_evacuation(migration))
     }
 
+    /// Returns an unfinished evacuation that the host's boot could disturb. nova-compute then takes it for finished and
+    /// removes the domain, which a hard reboot creates again.
+    pub(crate) fn evacuation_against_boot(self) -> Option<&'a Migration> {
+        self.evacuations().find(|migration| {
+            migration.is_open()
+                && !self.is_obsolete_evacuation(migration)
+                && !self.is_abandoned_unbegun(migration)
+        })
+    }
+
+    /// Whether no host has begun the evacuation, and none can any more, since its instance has no task.
+    fn is_abandoned_unbegun(self, migration: &Migration) -> bool {
+        let id = &migration.instance;
+        // nova-compute would ask a named destination whether the instance's directory is shared, and delete it on a no.
+        let keeps_disks = migration.destination.is_none() || self.has_no_disk_in_directory(id);
+        migration.is_unclaimed()
+            && keeps_disks
+            && self.resident(id).is_some_and(Server::is_idle_in_error)
+    }
+
+    /// The number of evacuations from the host that a start of its nova-compute has yet to close.
+    pub(crate) fn unclosed_records(self) -> usize {
+        self.evacuations()
+            .filter(|migration| migration.is_open() || migration.awaits_cleanup())
+            .count()
+    }
+
     /// Whether an open evacuation record no longer matters: its instance has left the host, and either no host took
     /// this evacuation on, or a later one has succeeded.
     fn is_obsolete_evacuation(self, migration: &Migration) -> bool {

@@ -14,12 +14,12 @@ use super::history::History;
 use super::mix::Fault;
 use super::tally::{GuestTally, Tally};
 use super::{second_writer, truth};
-use crate::world::faults::{HostFault, InstanceFault};
+use crate::world::faults::InstanceFault;
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
 use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
-use crate::world::{Seconds, World, seconds};
+use crate::world::{Seconds, World};
 
 /// The most faults and acts in one episode for which a broken rule is reported as a problem. With more, the guest is
 /// only tallied as late, because the decider is not meant to have a rule for every such coincidence.
@@ -181,11 +181,6 @@ impl Downtime {
             // The host was kept off for an accepted reason, so it could not boot earlier.
             if guest.worse.has_excused_downtime() {
                 guest.worse.boot_allowance = machine.boot_time;
-            }
-            // The decider cannot distinguish a dead power feed from a dead BMC, and evacuates nothing while it waits
-            // for the boot. It waits for `domain_grace`.
-            if machine.faults.has(HostFault::FeedDead) {
-                guest.slow.futile_boot_allowance = seconds(world.policy.domain_grace);
             }
         }
     }

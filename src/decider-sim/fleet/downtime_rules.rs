@@ -158,8 +158,6 @@ impl LateRule {
 /// Measures how long the guest could have been evacuated or restarted after a single fault.
 #[derive(Debug, Default)]
 pub(super) struct SlowRule {
-    /// An addition to the limit, if the decider has tried to switch on a host that has no power.
-    pub futile_boot_allowance: Seconds,
     waited: Seconds,
 }
 
@@ -173,7 +171,7 @@ impl SlowRule {
         findings: &mut Findings,
     ) {
         self.waited += 1;
-        let mut limit = limit_of_fault + extra_boot_time(host) + self.futile_boot_allowance;
+        let mut limit = limit_of_fault + extra_boot_time(host);
         if host.faults.has(HostFault::BmcSlow) {
             limit += SLOW_BMC_DELAY;
         }

@@ -10,14 +10,15 @@
 
 use std::collections::BTreeSet;
 
-use ha_decider_core::Migration;
+use ha_decider_core::{BOOT_TIME, Migration};
 
 use super::history::History;
 use super::{fence_obstacles, second_writer, truth};
-use crate::world::World;
 use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault};
+use crate::world::machine::Run;
 use crate::world::nova::Instance;
+use crate::world::{World, seconds};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Excuse {
@@ -36,6 +37,9 @@ pub(super) enum Excuse {
     UnconfirmedDisk,
     /// The evidence would be the same if the host or some of its guests were working.
     MayBeHealthy,
+    /// The host's boot is stuck, within the boot time. Or the guest can run nowhere else, and the host is frozen within
+    /// that time, or since its BMC was silent as in a power cut.
+    MayBeBooting,
     /// Too many hosts have failed, or this host or guest has failed too often.
     Limit,
     /// No decider can work, or OpenStack's APIs fail.
@@ -55,6 +59,7 @@ impl Excuse {
             Excuse::Blocklisted => "the blocklisted host cannot be rebooted",
             Excuse::UnconfirmedDisk => "a boot could delete a disk",
             Excuse::MayBeHealthy => "the host may be healthy",
+            Excuse::MayBeBooting => "the host may be booting",
             Excuse::Limit => "a limit on failures is reached",
             Excuse::ControlPlane => "the control plane is down",
             Excuse::HostNotReady => "the host lacks its agent or storage",
@@ -72,7 +77,7 @@ pub(super) fn find(
     hosts_while_down: &BTreeSet<String>,
 ) -> Option<Excuse> {
     let host = instance.host();
-    if is_left_to_an_operator(history, world, host, hosts_while_down) {
+    if is_left_to_an_operator(history, world, hosts_while_down) {
         return Some(Excuse::Operator);
     }
     if is_control_plane_down(history, &world.cloud, instance) {
@@ -100,6 +105,9 @@ pub(super) fn find(
             return Some(Excuse::Limit);
         }
     }
+    if may_be_booting(history, &world.cloud, instance) {
+        return Some(Excuse::MayBeBooting);
+    }
     if is_host_not_ready(&world.cloud, instance)
         || has_left_a_host_without_agent(history, host, hosts_while_down)
     {
@@ -111,16 +119,26 @@ pub(super) fn find(
 fn is_left_to_an_operator(
     history: &History,
     world: &World,
-    host: &str,
     hosts_while_down: &BTreeSet<String>,
 ) -> bool {
-    // Someone may be working on a host that stays off when its power returns.
-    if history.host(host).is_newly_found_off(world.now()) {
-        return true;
-    }
     hosts_while_down
         .iter()
         .any(|name| history.is_taken_over(world, name))
+}
+
+fn may_be_booting(history: &History, cloud: &Cloud, instance: &Instance) -> bool {
+    let machine = &cloud.machines[instance.host()];
+    let host = history.host(instance.host());
+    if let Some(began_at) = host.boot_began_at {
+        return (machine.boot_time..=seconds(BOOT_TIME)).contains(&(cloud.now - began_at));
+    }
+    let is_frozen = matches!(machine.run, Run::Up { .. }) && !machine.runs_daemons();
+    let is_recent = host.latest_outage.is_some_and(|outage| {
+        cloud.now - outage.first_second.max(history.decider_ready_at) <= seconds(BOOT_TIME)
+    });
+    is_frozen
+        && (is_recent || host.has_bmc_been_silent)
+        && !truth::can_run_elsewhere(cloud, instance)
 }
 
 fn is_control_plane_down(history: &History, cloud: &Cloud, instance: &Instance) -> bool {

@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::Migration;
+use ha_decider_core::{Action, Migration};
 
-use super::truth;
 use crate::world::faults::CloudFault;
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
@@ -38,8 +37,11 @@ pub(super) struct HostHistory {
     pub has_run_without_agent: bool,
     /// The last second in which the host did not work although it was switched on.
     last_faulty_while_on: Option<Seconds>,
-    /// Since when its BMC has reported it as off.
-    reported_off_since: Option<Seconds>,
+    /// When the host began a boot that has not ended, or was told to.
+    pub boot_began_at: Option<Seconds>,
+    was_off: bool,
+    /// Whether its BMC has been unreachable since the host last ran.
+    pub has_bmc_been_silent: bool,
 }
 
 /// An unbroken period in which a host did not work, was out of contact, or could not ping its storage gateway.
@@ -134,11 +136,7 @@ impl HostHistory {
         if is_in_outage(machine) {
             self.start_or_extend_outage(now);
         }
-        if !truth::is_reported_off(machine) {
-            self.reported_off_since = None;
-        } else if self.reported_off_since.is_none() {
-            self.reported_off_since = Some(now);
-        }
+        self.follow_boot(world, name, machine);
         if machine.sends_readings() {
             self.has_run_without_agent = false;
         } else if machine.reaches_nova() {
@@ -176,11 +174,22 @@ impl HostHistory {
         was_working || has_lost_power_too
     }
 
-    /// Whether the BMC begins to report the host as off in this second, for example because its cord is plugged in
-    /// again and it stays off. The power-off of a host that was faulty until now, as in a fence, does not count.
-    pub(super) fn is_newly_found_off(&self, now: Seconds) -> bool {
-        let was_just_faulty = self.last_faulty_while_on.is_some_and(|at| at >= now - 1);
-        self.reported_off_since == Some(now) && !was_just_faulty
+    /// Notes when the host was last switched on, by whatever means, until it runs.
+    fn follow_boot(&mut self, world: &World, name: &str, machine: &Machine) {
+        let is_switched_on = world.calls.iter().any(|call| {
+            call.request.host == name && matches!(call.request.action, Action::PowerOn { .. })
+        });
+        let has_regained_power = self.was_off && machine.run != Run::Off;
+        self.was_off = machine.run == Run::Off;
+        self.has_bmc_been_silent |= machine.power_at("bmc").is_none();
+        if machine.runs_daemons() {
+            self.has_bmc_been_silent = false;
+            self.boot_began_at = None;
+        } else if has_regained_power {
+            self.boot_began_at = Some(world.now());
+        } else if is_switched_on {
+            self.boot_began_at.get_or_insert(world.now());
+        }
     }
 }
 

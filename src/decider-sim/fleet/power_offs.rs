@@ -1,7 +1,7 @@
 //! Checks each power-off that the simulated decider sends for two mistakes:
 //!
 //! - **Needless:** a fenced host is switched off again while it boots or after its repair, although it endangers no
-//!   disk and no guest is waiting.
+//!   disk, no guest is waiting, and it has no record to close.
 //! - **Mass:** a host is switched off without approval, although at least half of the hosts failed at once.
 //!
 //! The general invariant `Healthy` misses both, because it protects only a host that has worked for a minute.
@@ -15,6 +15,7 @@ use super::tally::Tally;
 use super::truth;
 use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault};
+use crate::world::invariants::needs_another_boot;
 use crate::world::machine::Run;
 use crate::world::nova::Instance;
 use crate::world::trace::Trace;
@@ -77,7 +78,10 @@ impl PowerOffs {
         let is_long_settled = self
             .unsettled_at
             .is_none_or(|at| world.now() - at > SETTLE_TIME);
-        if is_long_settled && !endangers_a_disk(world, host) {
+        if is_long_settled
+            && !endangers_a_disk(world, host)
+            && !needs_another_boot(&world.cloud, host)
+        {
             let problem = format!("Needless: {host} is switched off as it returns");
             tally.problem(problem, trace);
         }

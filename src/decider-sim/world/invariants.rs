@@ -465,8 +465,8 @@ impl Auditor {
         if is_unhealthy || is_device_unreachable {
             return;
         }
-        // The request switches off a healthy host. That is right only to stop a guest that belongs elsewhere, or at an
-        // operator's order.
+        // The request switches off a healthy host. That is right only to stop a guest that belongs elsewhere, at an
+        // operator's order, or to close the records of an empty host.
         let holds_foreign_guest = machine
             .guests
             .keys()
@@ -476,7 +476,8 @@ impl Auditor {
             let is_approved = incident.approval.is_some() && incident.fenced_at.is_none();
             incident.drill.is_some() || is_approved
         });
-        self.require(holds_foreign_guest || is_ordered, Rule::Healthy, || {
+        let is_justified = holds_foreign_guest || is_ordered || needs_another_boot(cloud, host);
+        self.require(is_justified, Rule::Healthy, || {
             format!("{host} is powered off after it has worked for {worked_for} s")
         });
     }
@@ -705,7 +706,29 @@ fn forbids_power_on(cloud: &Cloud, host: &str, id: &str, evacuation: &Migration)
     let runs_on_destination =
         destination.is_some_and(|name| cloud.hosts_running(id).contains(&name));
     let has_left_a_copy = evacuation.status == "failed" && runs_on_destination;
-    cloud.nova.is_moving(id) || is_open(evacuation) || has_left_a_copy
+    // Without a task, no host can begin a request any more.
+    let server = &cloud.nova.instances[id].server;
+    let is_abandoned = evacuation.status == "accepted"
+        && server.task_state.is_none()
+        && !cloud.nova.is_rebuilding(id);
+    let is_unfinished = cloud.nova.is_moving(id) || is_open(evacuation);
+    (is_unfinished && !is_abandoned) || has_left_a_copy
+}
+
+/// Whether the host is forced down, has no instance, guest or role, and has a record that only a boot can close.
+pub(crate) fn needs_another_boot(cloud: &Cloud, host: &str) -> bool {
+    let machine = &cloud.machines[host];
+    let instances = &cloud.nova.instances;
+    let is_empty =
+        !machine.runs_a_guest() && instances.values().all(|instance| instance.host() != host);
+    is_empty
+        && machine.roles.is_empty()
+        && cloud.nova.services[host].is_forced_down
+        && cloud
+            .nova
+            .migrations
+            .iter()
+            .any(|migration| is_evacuated_from(cloud, host, &migration.instance))
 }
 
 /// Returns the actions that change something.

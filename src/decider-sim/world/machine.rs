@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ha_decider_core::{Devices, Excuse, GuestState, Hosting, Power, Safeguards};
+use ha_decider_core::{Devices, GuestState, Hosting, Power, Safeguards};
 
 use super::Seconds;
 use super::event_log::EventLog;
@@ -27,6 +27,13 @@ const KDUMP_DELAY: Seconds = 20;
 const KDUMP_INTERVAL: Seconds = 10;
 /// How long a glitching BMC reports off: the rest of the second in which it gets the command, and the next one.
 const GLITCH_TIME: Seconds = 2;
+
+/// An orderly shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Announced {
+    Reboot(Seconds),
+    Poweroff { is_empty: bool },
+}
 
 /// The host's power and boot state. `Dumping` means that the crash kernel is writing a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -89,8 +96,8 @@ pub struct Machine {
     pub troubled_at: Seconds,
     /// Maximum number of guests that the scheduler places on the host.
     pub slots: usize,
-    /// The reboot or power-off that the agent announced before the current downtime, and the time of the announcement.
-    pub announced: Option<(Excuse, Seconds)>,
+    /// The reboot or power-off that the agent announced before the current downtime.
+    pub announced: Option<Announced>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
     /// The guests that stay off after a boot even under the fault `guests-start-on-boot`.

@@ -10,8 +10,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    AttachmentState, Command, DrainOrder, DrillOrder, Excuse, Group, GuestDevices, GuestState,
-    Migration, Order, Resources, Server, StorageLevel,
+    AttachmentState, Command, DrainOrder, DrillOrder, Group, GuestDevices, GuestState, Migration,
+    Order, Resources, Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use super::MONITOR;
 use super::ceph::CLUSTER;
 use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
-use super::machine::{LEVELS, Machine, RestorePolicy, Run};
+use super::machine::{Announced, LEVELS, Machine, RestorePolicy, Run};
 use super::nova::{ComputeService, Instance};
 use super::nova_state::{Intent, Owner, Records, Requester};
 use super::tenant::SYNC_DELAY;
@@ -569,13 +569,12 @@ fn disturb_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         }
         ["resets", duration] => machine.halt(booting_for(duration)),
         ["reboots", duration] => {
-            machine.announced = Some((Excuse::Reboot, now));
+            machine.announced = Some(Announced::Reboot(now));
             machine.halt(booting_for(duration));
         }
         ["shuts-down"] => {
-            // The power-off counts as announced only if the host runs no guest.
             let is_empty = !machine.runs_a_guest();
-            machine.announced = is_empty.then_some((Excuse::Poweroff, now));
+            machine.announced = Some(Announced::Poweroff { is_empty });
             machine.halt(Run::Off);
         }
         ["panics", duration] => machine.halt(Run::Dumping {

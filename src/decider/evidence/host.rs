@@ -17,7 +17,8 @@ use ha_config::{DeciderSettings, Subnet};
 use ha_db::overdue::LATE_MICROS;
 use ha_db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
 use ha_decider_core::{
-    Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Safeguards, Storage,
+    Announcement, Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Safeguards,
+    Storage,
 };
 use ha_model::storage_probe::{self, UNAVAILABLE_STORE, is_shared_directory};
 use ha_model::{Meter, UtcTime, meters};
@@ -104,6 +105,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
         // The caller sets this, for the few hosts that it tracks as late.
         late_since: None,
         excuse: rows.excuse(),
+        announcement: rows.announcement(),
         is_agent_stopped: rows.announced_shutdown(STOP).is_some(),
         boot_id: rows.boot_id().cloned(),
         system_uuid: machine.and_then(|machine| machine.system_uuid.clone()),
@@ -285,6 +287,15 @@ impl HostRows {
             Some(Excuse::Poweroff)
         } else {
             None
+        }
+    }
+
+    fn announcement(&self) -> Option<Announcement> {
+        if self.announced_shutdown(REBOOT).is_some() {
+            Some(Announcement::Reboot)
+        } else {
+            self.announced_shutdown(POWEROFF)
+                .map(|_| Announcement::Poweroff)
         }
     }
 

@@ -144,8 +144,7 @@ fn generate_configuration(listen: SocketAddr) -> io::Result<String> {
          fence_devices_file = fence_devices.yaml\n\
          stop_file = stop\n\
          startup_period = 10\n\
-         auto_recover_after = 20\n\
-         return_stranded_after = 0\n\
+         return_fenced_after = 20\n\
          recovery_probation = 10\n",
         secret::generate()?
     ))

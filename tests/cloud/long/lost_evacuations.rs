@@ -1,4 +1,4 @@
-//! Tests evacuations that never finish, because nova-conductor or the target's nova-compute dies in the middle.
+//! Tests evacuations that never finish, because nova-conductor, the database or the target fails in the middle.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::tenant::{
     FIVE_MINUTES, THREE_MINUTES, assert_answers_within, evacuations, host_of, protected_cloud,
-    volume_of, volume_status, wait_until_back_with_restarts,
+    volume_of, volume_status, wait_until_back_with_closed_records,
 };
 use crate::lab::{CINDER, Lab, NOVA, items, wait_for, wait_within};
 
@@ -46,6 +46,20 @@ fn wait_for_target(lab: &Lab, id: &str) -> String {
     })
 }
 
+/// Makes node-1 fail, and waits until this many rebuilds hang while they attach their volumes.
+fn hold_rebuilds(lab: &Lab, fault: &str, count: usize) {
+    lab.set_api_faults(CINDER, "hang os-complete\n");
+    lab.run(&["fault", fault, "node-1"]);
+    wait_for("the rebuilds to hang", || {
+        let hung = lab.hung_requests();
+        if hung.lines().count() < count {
+            Err(hung)
+        } else {
+            Ok(())
+        }
+    });
+}
+
 /// Returns the command in `text` that begins with `start` and ends with one of the domain's `names`.
 fn find_command<'a>(text: &'a str, start: &str, names: [&str; 2]) -> Option<&'a str> {
     let rest = &text[text.find(start)?..];
@@ -75,7 +89,7 @@ fn requests_that_die_with_the_conductor_are_repeated() {
     );
 
     assert_answers_within(&lab, &[&web, &db], killed_at, FIVE_MINUTES);
-    wait_until_back_with_restarts(&lab);
+    wait_until_back_with_closed_records(&lab);
     lab.verify(&["web", "db"]);
 }
 
@@ -83,16 +97,7 @@ fn requests_that_die_with_the_conductor_are_repeated() {
 fn a_rebuild_that_dies_while_it_attaches_a_volume_is_repeated_on_the_same_target() {
     let (lab, [web, db]) = protected_cloud(&[], GUESTS);
     let ids = [web.as_str(), db.as_str()];
-    lab.set_api_faults(CINDER, "hang os-complete\n");
-    lab.run(&["fault", "panic", "node-1"]);
-    wait_for("both rebuilds to hang", || {
-        let hung = lab.hung_requests();
-        if hung.lines().count() < ids.len() {
-            Err(hung)
-        } else {
-            Ok(())
-        }
-    });
+    hold_rebuilds(&lab, "panic", ids.len());
     let targets = ids.map(|id| wait_for_target(&lab, id));
     let killed_at = clock::wall();
     for target in targets.iter().collect::<BTreeSet<_>>() {
@@ -104,9 +109,71 @@ fn a_rebuild_that_dies_while_it_attaches_a_volume_is_repeated_on_the_same_target
     }
 
     assert_answers_within(&lab, &ids, killed_at, FIVE_MINUTES);
-    wait_until_back_with_restarts(&lab);
+    wait_until_back_with_closed_records(&lab);
     assert_eq!(ids.map(|id| host_of(&lab, id)), targets);
     lab.verify(&["web", "db"]);
+}
+
+#[test]
+fn a_host_that_was_found_off_returns_although_the_database_died_during_its_evacuation() {
+    let (lab, [web, db]) = protected_cloud(&[], GUESTS);
+    hold_rebuilds(&lab, "power-loss", GUESTS.len());
+    let killed_at = clock::wall();
+    lab.run(&["service", "kill", "ctl-1", "mariadb"]);
+    lab.run(&["service", "stop", "ctl-1", "mariadb"]);
+    // The rebuilds now fail, and cannot record that.
+    lab.set_api_faults(CINDER, "");
+    wait_for("nova-conductor to fail a target's request", || {
+        let log = lab.run(&["on", "ctl-1", "cat", "/var/log/nova-conductor.log"]);
+        log.contains("Exception during message handling")
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    lab.run(&["service", "start", "ctl-1", "mariadb"]);
+
+    assert_answers_within(&lab, &[&web, &db], killed_at, 2 * FIVE_MINUTES);
+    wait_until_back_with_closed_records(&lab);
+    lab.verify(&["web", "db"]);
+}
+
+#[test]
+fn a_request_that_waits_for_a_stalled_target_is_repeated_elsewhere() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    lab.set_service("node-3", "disabled");
+    lab.run(&["service", "pause", "ctl-1", "nova-scheduler"]);
+    lab.run(&["fault", "panic", "node-1"]);
+    wait_for_conductor(&lab, &web);
+    let stalled_at = clock::wall();
+    lab.run(&["service", "pause", "node-2", "nova-compute"]);
+    lab.run(&["service", "resume", "ctl-1", "nova-scheduler"]);
+    wait_for("the scheduler to choose node-2", || {
+        let path = format!("GET placement /allocations/{web}");
+        let allocations = lab.api(&path, &Json::Null)["allocations"].take();
+        let has_two_hosts = allocations.as_object().unwrap().len() == 2;
+        has_two_hosts.then_some(()).ok_or(allocations.to_string())
+    });
+    lab.set_service("node-3", "enabled");
+
+    assert_answers_within(&lab, &[&web], stalled_at, FIVE_MINUTES);
+    lab.run(&["service", "resume", "node-2", "nova-compute"]);
+    wait_until_back_with_closed_records(&lab);
+    assert_eq!(host_of(&lab, &web), "node-3");
+    assert_answers_within(&lab, &[&web], clock::wall(), THREE_MINUTES);
+}
+
+#[test]
+fn a_target_that_dies_during_the_rebuild_returns_like_the_old_host() {
+    let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
+    hold_rebuilds(&lab, "panic", 1);
+    let target = wait_for_target(&lab, &web);
+    let died_at = clock::wall();
+    lab.run(&["fault", "power-loss", &target]);
+    lab.set_api_faults(CINDER, "");
+
+    assert_answers_within(&lab, &[&web], died_at, FIVE_MINUTES);
+    wait_until_back_with_closed_records(&lab);
+    lab.wait_for_incident(2, "recovered");
+    lab.verify(&["web"]);
 }
 
 #[test]
@@ -159,6 +226,6 @@ fn a_rebuild_that_dies_after_it_has_created_the_domain_asks_for_its_removal() {
     }
 
     assert_answers_within(&lab, &[&web], removed_at, THREE_MINUTES);
-    wait_until_back_with_restarts(&lab);
+    wait_until_back_with_closed_records(&lab);
     lab.verify(&["web"]);
 }

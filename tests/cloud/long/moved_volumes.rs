@@ -134,7 +134,7 @@ fn a_live_migrations_attachment_delays_the_evacuation_until_it_is_deleted() {
     assert_eq!(evacuations(&lab).len(), 0);
 
     remove_leftovers(&lab, &web, &attachment, &target);
-    lab.recover();
+    wait_until_back(&lab);
     assert_eq!(evacuations(&lab).len(), 1);
     lab.verify(&["web"]);
 }
@@ -208,7 +208,7 @@ fn an_evacuation_that_waits_for_its_port_names_the_live_migrations_binding() {
     lab.run(&["api", "--as-service", "DELETE", "network", &binding]);
     let same_host = json!({"port": {"binding:host_id": host}});
     lab.api(&format!("PUT network {path}"), &same_host);
-    lab.recover();
+    wait_until_back(&lab);
     assert_eq!(evacuations(&lab).len(), 1);
     lab.verify(&["web"]);
 }

@@ -4,7 +4,8 @@ use std::fs;
 
 use serde_json::{Value as Json, json};
 
-use crate::lab::{Lab, items, wait_for};
+use super::tenant::wait_until_back;
+use crate::lab::{Lab, wait_for};
 
 /// A Placement consumer that allocates all free memory on the target hosts.
 const HOG: &str = "00000000-0000-4000-8000-000000000001";
@@ -30,7 +31,6 @@ fn fill_targets(lab: &Lab) {
 #[test]
 fn following_the_evacuation_runbooks_closes_the_incident() {
     let lab = Lab::up(&["--credential", "evacuator"]);
-    lab.configure_deciders("return_stranded_after = 0");
     let [refused, unanswered, _, affine, paused, stopped, _] = lab.boot([
         "refused:node-1",
         "unanswered:node-1",
@@ -60,6 +60,9 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
     fs::write(&faults[1], "500 ^GET /v2.0/ports/\n").unwrap();
     fill_targets(&lab);
     lab.run(&["fault", "power-loss", "node-1"]);
+    // The host would otherwise be switched on for its guests.
+    lab.wait_for_entries("forcing the Nova service down", 1);
+    lab.run_command("maintenance node-1 --until 1h --reason repair");
 
     let incident = lab.wait_for_state("no_capacity");
     assert!(
@@ -116,29 +119,8 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
         "unplaced",
     ]);
 
-    // Each start of nova-compute completes only one migration per instance. The instance `stuck` has several, so
-    // recovery stalls until more restarts.
+    // The instance `stuck` has several records, and each takes a boot.
+    lab.run_command("maintenance node-1 --end");
     lab.run_command("recover 1");
-    lab.wait_for_state("recovery_stalled");
-    let completed = || {
-        let listed = lab.api(
-            "GET compute /os-migrations?migration_type=evacuation",
-            &Json::Null,
-        );
-        let count = |status: &str| {
-            items(&listed["migrations"])
-                .filter(|it| it["status"] == status)
-                .count()
-        };
-        (count("completed"), count("done"))
-    };
-    while let (before, 1..) = completed() {
-        lab.run(&["service", "restart", "node-1", "nova-compute"]);
-        wait_for("a cleanup", || {
-            (completed().0 > before)
-                .then_some(())
-                .ok_or_else(String::new)
-        });
-    }
-    lab.wait_for_state("recovered");
+    wait_until_back(&lab);
 }

@@ -12,8 +12,10 @@ use super::tenant::{
 use crate::lab::{Lab, items, wait_for};
 
 /// Starts a cloud, and returns it once the guest has survived this fault of node-1.
-fn fail_over(fault: &str) -> (Lab, String) {
+fn fail_over(fault: &str, return_after: u32) -> (Lab, String) {
     let (lab, [web]) = protected_cloud(&["--shared-directory"], ["web:node-1:port,data-volume"]);
+    lab.configure_deciders(&format!("return_fenced_after = {return_after}"));
+    lab.wait_for_gates("node-1");
     lab.run(&["fault", fault, "node-1"]);
     assert_answers_within(&lab, &[&web], clock::wall(), THREE_MINUTES);
     lab.wait_for_state("evacuated");
@@ -41,7 +43,7 @@ fn wait_for_two_lists(lab: &Lab, node: &str) {
 
 #[test]
 fn a_disk_in_a_shared_directory_survives_a_failover_and_the_return_of_its_host() {
-    let (lab, web) = fail_over("freeze");
+    let (lab, web) = fail_over("freeze", 30);
     wait_until_back(&lab);
     assert_ne!(host_of(&lab, &web), "node-1");
     lab.verify(&["web"]);
@@ -49,8 +51,8 @@ fn a_disk_in_a_shared_directory_survives_a_failover_and_the_return_of_its_host()
 
 #[test]
 fn the_old_host_stays_off_while_the_new_one_has_lost_the_shared_directory() {
-    // A host that was found off does not return by itself, so it cannot do so before the mount is lost.
-    let (lab, web) = fail_over("power-loss");
+    // The host must not return before the mount is lost.
+    let (lab, web) = fail_over("power-loss", 0);
     let target = host_of(&lab, &web);
     // With the playbook's dependency, nova-compute would stop together with the mount.
     let dependency = "systemd/system/nova-compute.service.d/ceilometer-ha.conf";
@@ -81,7 +83,7 @@ fn the_old_host_stays_off_while_the_new_one_has_lost_the_shared_directory() {
     lab.verify(&["web"]);
     assert_eq!(lab.event_time("bmc-on", "node-1"), None);
 
-    // The decider has now switched the host off itself, so it also returns it.
+    lab.configure_deciders("return_fenced_after = 30");
     lab.run(&["repair", &target]);
     wait_until_back(&lab);
     lab.verify(&["web"]);

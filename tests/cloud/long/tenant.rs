@@ -112,39 +112,14 @@ pub(super) fn wait_until_back(lab: &Lab) {
     });
 }
 
-/// Like [`wait_until_back`], but restarts node-1's nova-compute if the return stalls, as the runbook says.
-///
-/// Each start completes only one migration of an instance, and a lost request leaves a second one open.
+/// Like [`wait_until_back`], and checks that every record of node-1's evacuations is closed without a person.
 #[track_caller]
-pub(super) fn wait_until_back_with_restarts(lab: &Lab) {
-    let incident = wait_within(RETURN_LIMIT, "the return to end or stall", || {
-        let incident = lab.query("incidents 1")["incident"].take();
-        let is_stalled = items(&incident["needs"]).any(|need| need["code"] == "recovery_stalled");
-        if is_stalled || incident["state"] == "recovered" {
-            Ok(incident)
-        } else {
-            Err(incident.to_string())
-        }
-    });
-    if incident["state"] != "recovered" {
-        println!("{:#}", incident["needs"]);
-        assert!(
-            incident["needs"].to_string().contains("nova-compute"),
-            "{incident:#}"
-        );
-        while let before @ 1.. = count_awaiting_cleanup(lab) {
-            lab.run(&["service", "restart", "node-1", "nova-compute"]);
-            wait_for("nova-compute to complete a migration", || {
-                let left = count_awaiting_cleanup(lab);
-                if left < before {
-                    Ok(())
-                } else {
-                    Err(format!("{left} are left"))
-                }
-            });
-        }
-    }
+pub(super) fn wait_until_back_with_closed_records(lab: &Lab) {
     wait_until_back(lab);
+    print!(
+        "{}",
+        lab.run(&["on", "ctl-1", "compute-ha", "incidents", "1"])
+    );
     assert_eq!(count_awaiting_cleanup(lab), 0, "{:#?}", evacuations(lab));
 }
 

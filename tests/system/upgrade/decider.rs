@@ -64,10 +64,9 @@ impl Controller {
         fs::set_permissions(&agent, fs::Permissions::from_mode(0o700)).unwrap();
         let devices = json!({"hosts": {FENCED: {"levels": [{"agent": agent, "plug": FENCED}]}}});
         write_private(&site.path("devices.yaml"), devices.to_string());
-        // As in the demo, the host is not powered on for its opted-out guest, which would race with `recover`.
         let collector = site.collector_with(&format!(
             "{ANY_CLOCK}\n{}\n[decider]\nmode = auto\nclouds_file = clouds.yaml\nfence_devices_file = devices.yaml\n\
-             stop_file = stop\nstartup_period = 1\nrecovery_probation = 1\nreturn_stranded_after = 0",
+             stop_file = stop\nstartup_period = 1\nrecovery_probation = 1",
             connection(scratch)
         ));
         let decider = Process::start(&mut compute_ha(&site, "decide"), &site.path("decider.log"));
@@ -204,10 +203,9 @@ async fn resume_and_recover(scratch: &Scratch, release: &str) {
     let recorded = scratch.query_lines(journal).await;
     let mut controller = Controller::start(scratch, FencedService::Reporting).await;
     let resumed = controller.json("incidents 1")["incident"].take();
-    assert_eq!(resumed["state"], "evacuated", "{release}: {resumed}");
+    assert!(resumed["fenced_at"].is_string(), "{release}: {resumed}");
 
-    run(&mut compute_ha(&controller.site, "recover 1"));
-    // The guest that stayed on the host has to run for 30 s.
+    // The host is switched on for the guest that has stayed there, which then has to run for 30 s.
     let limit = Duration::from_secs(90);
     let report = wait_within(limit, &format!("the incident of {release} to end"), || {
         controller.report();

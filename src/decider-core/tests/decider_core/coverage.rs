@@ -68,6 +68,7 @@ fn healthy_host(_: &str) -> Host {
         },
         late_since: None,
         do_only_probes_fail: false,
+        announcement: None,
         uses_shared_secret: false,
         storage: Storage::Reachable { since: now() },
         ceph_monitors: Vec::new(),

@@ -40,7 +40,7 @@ fn storage_failover_survives_decider_crashes() {
 #[test]
 fn power_loss_and_auto_recovery_survive_decider_crashes() {
     crash_everywhere(
-        &[(0, "policy auto_recover_after 5s"), (1, "n1 power-loss")],
+        &[(0, "policy return_fenced_after 5s"), (1, "n1 power-loss")],
         &IN_SERVICE,
     );
 }
@@ -57,7 +57,7 @@ fn storage_fence_survives_decider_crashes() {
     let cloud = [
         "n1 ceph-level",
         "n1 guests-start-on-boot",
-        "policy auto_recover_after 5s",
+        "policy return_fenced_after 5s",
     ];
     let outcome = [&IN_SERVICE[..], &["n1 not-blocklisted"]].concat();
     crash_everywhere_in(&cloud, &timeline, &outcome);

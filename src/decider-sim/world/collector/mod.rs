@@ -12,13 +12,14 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use ha_decider_core::{
-    Duplicates, Excuse, Gateway, Guest, GuestList, Heartbeat, Host, Probe, ProbeResult, Storage,
+    Announcement, Duplicates, Excuse, Gateway, Guest, GuestList, Heartbeat, Host, Probe,
+    ProbeResult, Storage,
 };
 use ha_model::UtcTime;
 
 use self::guests::GuestReports;
 use super::faults::{CloudFault, Faults, HostFault};
-use super::machine::Machine;
+use super::machine::{Announced, Machine};
 use super::storage_probes::{lost_verdict, reachable_verdict};
 use super::{MONITOR, Machines, Seconds, utc};
 
@@ -52,7 +53,7 @@ pub struct Record {
     /// The host's boot counter in its last reading.
     boots: u32,
     /// The announced reboot or power-off, which applies until a reading shows that the host is back.
-    announced: Option<(Excuse, Seconds)>,
+    announced: Option<Announced>,
     /// The number of consecutive polls that the host missed while other addresses replied. There is one count per entry
     /// of `evidence.probes`.
     missed_pings: Vec<Seconds>,
@@ -246,6 +247,7 @@ impl Record {
                 safeguards: machine.safeguards(),
                 uses_shared_secret: false,
                 do_only_probes_fail: false,
+                announcement: None,
                 late_since: None,
             },
         }
@@ -283,11 +285,15 @@ impl Record {
             Some(Excuse::Maintenance)
         } else {
             match self.announced {
-                Some((Excuse::Reboot, at)) if now - at > REBOOT_EXCUSE => None,
-                Some((excuse, _)) => Some(excuse),
-                None => None,
+                Some(Announced::Reboot(at)) if now - at <= REBOOT_EXCUSE => Some(Excuse::Reboot),
+                Some(Announced::Poweroff { is_empty: true }) => Some(Excuse::Poweroff),
+                _ => None,
             }
         };
+        self.evidence.announcement = self.announced.map(|announced| match announced {
+            Announced::Reboot(_) => Announcement::Reboot,
+            Announced::Poweroff { .. } => Announcement::Poweroff,
+        });
     }
 
     /// Sets `late_since` while the age of the host's last reading is within `LATE`, and clears it otherwise.

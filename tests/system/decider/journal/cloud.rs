@@ -127,6 +127,7 @@ impl Drop for Cloud {
 fn healthy() -> Host {
     Host {
         do_only_probes_fail: false,
+        announcement: None,
         uses_shared_secret: false,
         read_at: clock::utc(),
         cluster: String::new(),

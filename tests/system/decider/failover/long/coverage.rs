@@ -14,7 +14,7 @@ use crate::support::wait_within;
 
 #[test]
 fn coverage_report_predicts_which_instances_a_failover_recovers() {
-    let region = Region::start(with_options("return_stranded_after = 0"));
+    let region = Region::start(with_options(""));
     let lab = &region.lab;
     let report = region.compute_ha(&["coverage"]);
     let summary = &report["summary"];
@@ -47,8 +47,10 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     );
 
     region.crash("node-1");
+    region.wait_for_state("node-1", "recovering");
     let outcomes = wait_within(STEP_LIMIT, "the end of all evacuations", || {
-        let mut incident = region.wait_for_state("node-1", "needs_operator");
+        // The host is switched on for the instances that have stayed.
+        let mut incident = region.compute_ha(&["incidents", "1"])["incident"].take();
         let instances = incident["instances"].take();
         let is_open = |one: &Json| {
             ["planned", "requested", "moving", "moved"].contains(&one["state"].as_str().unwrap())
