@@ -123,11 +123,10 @@ fn a_host_that_was_found_off_returns_although_the_database_died_during_its_evacu
     lab.run(&["service", "stop", "ctl-1", "mariadb"]);
     // The rebuilds now fail, and cannot record that.
     lab.set_api_faults(CINDER, "");
-    wait_for("nova-conductor to fail a target's request", || {
-        let log = lab.run(&["on", "ctl-1", "cat", "/var/log/nova-conductor.log"]);
-        log.contains("Exception during message handling")
-            .then_some(())
-            .ok_or_else(String::new)
+    wait_for("the decider's fourth warning, after 30 s", || {
+        let log = lab.run(&["on", "ctl-1", "cat", "/var/log/decider.log"]);
+        let warnings = log.matches("the decider's pass failed").count();
+        (warnings >= 4).then_some(()).ok_or(log)
     });
     lab.run(&["service", "start", "ctl-1", "mariadb"]);
 
@@ -170,7 +169,8 @@ fn a_target_that_dies_during_the_rebuild_returns_like_the_old_host() {
     lab.run(&["fault", "power-loss", &target]);
     lab.set_api_faults(CINDER, "");
 
-    assert_answers_within(&lab, &[&web], died_at, FIVE_MINUTES);
+    // Two of the three hosts are down, so the target first gets the long grace period.
+    assert_answers_within(&lab, &[&web], died_at, FIVE_MINUTES + THREE_MINUTES);
     wait_until_back_with_closed_records(&lab);
     lab.wait_for_incident(2, "recovered");
     lab.verify(&["web"]);
