@@ -210,7 +210,8 @@ async fn stuck_volumes_are_read_from_every_page() {
     let Ok(statuses) = nova.stuck_volumes().await else {
         panic!("the listing failed");
     };
-    assert_eq!(Vec::from_iter(statuses.keys()), ["first", "second"]);
+    let ids: Vec<&String> = statuses.keys().collect();
+    assert_eq!(ids, ["first", "second"]);
 }
 
 #[tokio::test]
