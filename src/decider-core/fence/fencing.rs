@@ -528,10 +528,7 @@ pub(crate) fn is_still_off(turn: &Turn<'_>, incident: &Incident) -> bool {
 impl Turn<'_> {
     /// Whether an `off` has been sent in this round, and is not confirmed yet.
     pub(crate) fn is_powering_off(&self) -> bool {
-        self.memory
-            .attempts
-            .actions()
-            .any(|action| matches!(action, Action::PowerOff { .. }))
+        self.memory.attempts.has_power_off()
     }
 
     /// Whether the host's boot ID differs from the one at its latest fence or, without that, at its failure.

@@ -73,9 +73,14 @@ impl Context<'_> {
         }
 
         let power = power_reading(&host, &devices, &record, &memory);
-        memory
-            .observed
-            .update_power(&host, power.as_ref(), timer.now);
+        // An "off" that follows the decider's own command, and does not last, shows a faulty BMC and not a boot.
+        let is_unconfirmed_off = power == Some(Ok(Power::Off)) && memory.attempts.has_power_off();
+        let reading = if is_unconfirmed_off {
+            None
+        } else {
+            power.as_ref()
+        };
+        memory.observed.update_power(&host, reading, timer.now);
         let unreachable_since = long_grace_start(&host, &memory, &peers, incident);
         let unreachable_for = memory.unreachable.advance(unreachable_since, timer);
         let crash = crash_in_bmc_log(&host, &devices, &record, &memory.reads, timer);

@@ -34,6 +34,11 @@ pub(crate) enum Attempt {
 }
 
 impl Attempts {
+    pub(crate) fn has_power_off(&self) -> bool {
+        self.actions()
+            .any(|action| matches!(action, Action::PowerOff { .. }))
+    }
+
     /// Returns the latest attempt at an effect.
     pub(crate) fn get(&self, action: &Action) -> Option<&Attempt> {
         self.by_action.get(action).map(|history| &history.latest)
