@@ -190,7 +190,11 @@ fn preferred_protocol(variables: &Variables<'_>, default_agent: Option<&str>) ->
         if driver.contains("redfish") {
             return Some(Protocol::Redfish);
         }
-        if driver.contains("ipmi") {
+        // As TripleO does, fence iLO and iDRAC nodes over IPMI.
+        if ["ipmi", "ilo", "drac"]
+            .iter()
+            .any(|name| driver.contains(name))
+        {
             return Some(Protocol::Ipmi);
         }
     }

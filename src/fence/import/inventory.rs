@@ -152,7 +152,7 @@ impl<'a> Inventory<'a, '_> {
 
     fn add_hosts(&mut self, hosts: &'a Node, group: Option<&'a str>) -> Result<(), Problem> {
         for Member { name, line, node } in members(hosts) {
-            let host = self.hosts.entry(name).or_default();
+            let host = self.hosts.entry(without_port(name)).or_default();
             // A host may be listed several times. Report it at the line where it first gets variables.
             if host.variables.is_empty() {
                 host.line = line;
@@ -252,6 +252,14 @@ impl<'a> Inventory<'a, '_> {
                 .note("no mapping has the key ipmi_address or redfish_address".to_owned());
         }
         Ok(())
+    }
+}
+
+/// Ansible allows the SSH port after a host's name, as in `node-1:2222`.
+fn without_port(pattern: &str) -> &str {
+    match pattern.split_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => pattern,
     }
 }
 

@@ -555,3 +555,22 @@ fn refusal_lists_the_columns_but_never_a_row() {
     assert_refused("a,bmc-a,user,s3cret\n", "expected one BMC address");
     assert_refused("node,192.0.2.11,s3cret\n", "expected one BMC address");
 }
+
+#[test]
+fn tripleo_nodes_with_a_vendor_driver_are_fenced_over_ipmi() {
+    for driver in ["pxe_ilo", "ilo5", "idrac", "pxe_drac"] {
+        let node = format!(r#"{{"name": "a", "pm_type": "{driver}", "pm_addr": "192.0.2.11"}}"#);
+        let levels = import(&format!(r#"{{"nodes": [{node}]}}"#)).levels;
+        assert_eq!(
+            levels,
+            [format!("a: ipmilan ip=192.0.2.11 {DEFAULTS}")],
+            "{driver}"
+        );
+    }
+}
+
+#[test]
+fn an_ansible_host_may_have_its_ssh_port() {
+    let hosts = "node-1:2222: {ipmi_address: 192.0.2.11}\n    node-2: {ipmi_address: 192.0.2.12}";
+    import(&format!("compute:\n  hosts:\n    {hosts}\n")).has(&TWO_NODES);
+}
