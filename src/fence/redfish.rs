@@ -1,6 +1,6 @@
 //! Reads a host's system resource from its BMC over Redfish, which `fence_redfish` does not pass on.
 
-use std::{env, fs};
+use std::env;
 
 use ha_support::log::Chain;
 use reqwest::redirect::Policy;
@@ -107,7 +107,9 @@ fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + S
     if device.flag("ssl_insecure") == Some(true) {
         builder = builder.tls_danger_accept_invalid_certs(true);
     } else if let Some(bundle) = env::var_os("REQUESTS_CA_BUNDLE") {
-        builder = builder.tls_certs_only(Certificate::from_pem_bundle(&fs::read(bundle)?)?);
+        builder = builder.tls_certs_only(Certificate::from_pem_bundle(
+            ha_support::files::read_text(bundle.as_ref())?.as_bytes(),
+        )?);
     }
     Ok(builder.build()?)
 }

@@ -10,6 +10,9 @@ pub const OWNER_ONLY: u32 = 0o600;
 
 const MIB: u64 = 1 << 20;
 
+/// The largest file that [`read_text`] reads.
+const TEXT_BYTES_MAX: u64 = 16 * MIB;
+
 /// Reads a whole file, or fails if it has more than `bytes_max` bytes. The error gives that limit in whole MiB.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
@@ -22,6 +25,11 @@ pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
+}
+
+/// Reads a small text file, such as a secret or a certificate. A wrong path to a huge file fails quickly.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    read_whole(File::open(path)?, TEXT_BYTES_MAX).map(decode_text)
 }
 
 /// Reads at most `bytes_max` + 1 bytes of a file. Unlike [`read_whole`], it does not fail for a larger file, so that

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ha_support::files::{OWNER_ONLY, decode_text, replace, write_new};
+use ha_support::files::{OWNER_ONLY, read_text, replace, write_new};
 use ha_wire::keys::{HostKey, KeyRing};
 
 use super::key_format::{check_version, with_version};
@@ -19,7 +19,7 @@ pub fn append(path: &Path, line: &str) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(metadata) => {
             // Concatenated files have a byte order mark at the start of each part.
-            text = decode_text(fs::read(path)?).replace("\n\u{feff}", "\n");
+            text = read_text(path)?.replace("\n\u{feff}", "\n");
             mode = metadata.permissions().mode() & 0o7777;
             owner = Some((metadata.uid(), metadata.gid()));
         }

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use ha_config::Settings;
 use ha_model::Secret;
-use ha_support::files::decode_text;
+use ha_support::files::read_text;
 
 use crate::DaemonError;
 
@@ -46,7 +46,7 @@ pub fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     }
     let path = settings.state_path.join(SECRET_FILE_NAME);
     let action = || format!("reading the generated secret in {}", path.display());
-    let text = fs::read(&path).map(decode_text).map_err(|error| {
+    let text = read_text(&path).map_err(|error| {
         let why = format!("{error}; [publisher] telemetry_secret is not set");
         DaemonError::failed(action(), why)
     })?;

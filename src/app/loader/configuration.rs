@@ -212,6 +212,6 @@ pub(crate) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
     if !is_watched {
         return None;
     }
-    let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
+    let text = ha_support::files::read_text(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())
 }

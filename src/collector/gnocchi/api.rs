@@ -239,7 +239,7 @@ impl Gnocchi {
         if !self.settings.filter_service_activity {
             return Ok(None);
         }
-        let login_project = self.client.project(self.client.deadline()).await?;
+        let login_project = self.client.project().await?;
         Ok(Some(message::project_id(
             login_project,
             &self.settings.filter_project,
@@ -262,7 +262,7 @@ impl Gnocchi {
     }
 
     async fn call(&self, call: &Call<'_>) -> Result<(), ha_openstack::Error> {
-        self.client.call(call, self.client.deadline()).await?;
+        self.client.call(call).await?;
         Ok(())
     }
 }

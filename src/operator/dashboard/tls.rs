@@ -42,8 +42,8 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
 
 /// Reads a PEM file without its byte order mark, which would hide the first block.
 fn read_pem(what: &str, file: &Path) -> Result<Vec<u8>, DaemonError> {
-    let bytes = std::fs::read(file).map_err(|error| read_error(what, file, &error))?;
-    Ok(files::decode_text(bytes).into_bytes())
+    let text = files::read_text(file).map_err(|error| read_error(what, file, &error))?;
+    Ok(text.into_bytes())
 }
 
 fn read_error(what: &str, file: &Path, why: &dyn Display) -> DaemonError {

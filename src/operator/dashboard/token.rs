@@ -11,7 +11,7 @@ use std::path::Path;
 use ha_app::{DaemonError, secret};
 use ha_config::DashboardSettings;
 use ha_model::Secret;
-use ha_support::files::{self, OWNER_ONLY, decode_text};
+use ha_support::files::{self, OWNER_ONLY, read_text};
 use nix::unistd::geteuid;
 
 const FILE_NAME: &str = "dashboard_token";
@@ -38,8 +38,8 @@ pub(super) fn ensure(
 }
 
 fn read_or_generate(directory: &Path, path: &Path) -> io::Result<Secret> {
-    let text = match fs::read(path) {
-        Ok(bytes) => decode_text(bytes),
+    let text = match read_text(path) {
+        Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => generate(directory, path)?,
         Err(error) => return Err(error),
     };

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use ha_app::DaemonError;
 use ha_model::{Place, StateRow, UnknownReason, UtcTime, meters};
+use ha_support::files::read_whole;
 use serde::{Deserialize, Serialize};
 
 /// Tolerance between the time at which a storage loss was sent and the time recorded for it.
@@ -79,6 +80,9 @@ impl SentTimes {
     }
 }
 
+/// The largest manifest that is read.
+const FILE_BYTES_MAX: u64 = 128 << 20;
+
 /// Writes the manifest as JSON.
 pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError> {
     let failed = |error| DaemonError::failed(format!("writing {}", file.display()), error);
@@ -89,8 +93,8 @@ pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError>
 /// Reads a manifest that [`write()`] wrote.
 pub(super) fn read(file: &Path) -> Result<Manifest, DaemonError> {
     let failed = |error| DaemonError::failed(format!("reading {}", file.display()), error);
-    let text = fs::read_to_string(file).map_err(failed)?;
-    serde_json::from_str(&text).map_err(|error| failed(error.into()))
+    let text = fs::File::open(file).and_then(|file| read_whole(file, FILE_BYTES_MAX));
+    serde_json::from_slice(&text.map_err(failed)?).map_err(|error| failed(error.into()))
 }
 
 /// Derives a host's state from its database rows. Returns `None` without a storage reading.
