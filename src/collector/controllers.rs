@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ha_app::Configuration;
 use ha_db::Database;
+use ha_support::log::or_warn;
 use parking_lot::Mutex;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
@@ -70,8 +71,7 @@ impl Controllers {
         if !self.0.lock().uses_host_keys() {
             return;
         }
-        // Errors are ignored here, because the writer already logs database errors.
-        if let Ok(hosts) = database.keyed_controllers().await {
+        if let Some(hosts) = or_warn(database.keyed_controllers().await) {
             let mut state = self.0.lock();
             if state.hosts != hosts {
                 state.hosts = hosts;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ha_db::{ChangeFeed, Database};
 use ha_status::FleetView;
 use ha_support::clock;
+use ha_support::log::or_warn;
 use ha_support::metrics::metrics;
 use ha_wire::KeyOwners;
 
@@ -59,7 +60,7 @@ pub(super) async fn watch_headroom(database: Arc<Database>) {
 }
 
 async fn update_headroom(database: &Database) {
-    if let Ok(headroom) = database.sample_id_headroom().await {
+    if let Some(headroom) = or_warn(database.sample_id_headroom().await) {
         HEADROOM.set(&[], headroom);
     }
 }
@@ -78,7 +79,7 @@ pub(super) async fn watch_fleet(database: Arc<Database>) {
         let may_have_changed = poll_changes(&mut feed, &database).await;
         let started = clock::now();
         if may_have_changed || started >= next_idle_check {
-            let counts = database.storage_tally().await.ok();
+            let counts = or_warn(database.storage_tally().await);
             if let Some(counts) = &counts {
                 next_idle_check = started + idle_pause(counts.hosts());
             }
@@ -111,7 +112,7 @@ async fn pause_after_query(started: Instant, minimum: Duration) {
 
 /// Polls the database's log of state changes. Returns true if it has new entries, was reset or could not be read.
 async fn poll_changes(feed: &mut ChangeFeed, database: &Database) -> bool {
-    let Ok(changes) = feed.poll(database).await else {
+    let Some(changes) = or_warn(feed.poll(database).await) else {
         return true;
     };
     changes.is_reset || !changes.urgent.is_empty() || !changes.others.is_empty()
@@ -141,8 +142,8 @@ async fn export_snapshot(database: &Database) -> Snapshot {
 }
 
 async fn read_snapshot(database: &Database) -> Option<FleetView> {
-    let rows = database.fleet_in_brief().await.ok()?;
-    let liveness = database.liveness().await.ok()?;
+    let rows = or_warn(database.fleet_in_brief().await)?;
+    let liveness = or_warn(database.liveness().await)?;
     // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
     let status = tokio::task::spawn_blocking(move || FleetView::new(&rows, liveness));
     status.await.ok()
@@ -156,14 +157,13 @@ pub(super) async fn run_cross_checks(database: Arc<Database>) {
     let mut next_idle_check = clock::now();
     loop {
         let started = clock::now();
-        let latest_change = database.latest_change().await.ok();
+        let latest_change = or_warn(database.latest_change().await);
         let is_up_to_date = compared_change.is_some() && compared_change == latest_change;
         if !is_up_to_date || started >= next_idle_check {
-            compared_change = match database.cross_check().await {
+            compared_change = match or_warn(database.cross_check().await) {
                 // `true` asks for another comparison even if no state changes.
-                Ok(true) => None,
-                Ok(false) => latest_change,
-                Err(_) => None,
+                Some(true) | None => None,
+                Some(false) => latest_change,
             };
             next_idle_check = started + IDLE_PAUSE_MAX;
         }
@@ -191,7 +191,7 @@ pub(super) async fn watch_key_owners(database: Arc<Database>) -> KeyOwners {
 }
 
 async fn load_key_owners(database: &Database, owners: &KeyOwners) {
-    if let Ok(uses) = database.host_key_uses().await {
+    if let Some(uses) = or_warn(database.host_key_uses().await) {
         owners.load(uses.iter().map(|key_use| key_use.host.as_str()));
     }
 }

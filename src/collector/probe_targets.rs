@@ -17,6 +17,7 @@ use ha_db::{Database, ForgetOptions, Forgetting, StoreError};
 use ha_model::{ProbeTargets, Shared};
 use ha_support::clock;
 use ha_support::log::now_and_then;
+use ha_support::log::or_warn;
 
 /// The pause between two reads of the addresses grows with the fleet.
 const PAUSE_PER_HOST: Duration = Duration::from_millis(20);
@@ -46,8 +47,7 @@ pub(super) async fn maintain(
     loop {
         let is_enabled = *is_enabled.get();
         let pause = pause_for(known_hosts.as_ref().map_or(0, Hosts::len));
-        // Errors are ignored here, because the writer already logs database errors.
-        if is_enabled && let Ok(hosts) = database.reported_addresses().await {
+        if is_enabled && let Some(hosts) = or_warn(database.reported_addresses().await) {
             if let Some(previous_hosts) = &known_hosts {
                 schedule_cleanups(&mut cleanups, previous_hosts, &hosts, pause);
             }

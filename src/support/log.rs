@@ -46,6 +46,19 @@ pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u
     Some(std::mem::take(&mut limit.suppressed))
 }
 
+/// Logs that a query has failed, at most every ten seconds for each operation.
+pub fn warn_of_query(error: &impl std::error::Error) {
+    let operation = error.to_string();
+    if let Some(suppressed) = now_and_then("query_failed", &operation, crate::clock::now()) {
+        tracing::warn!(suppressed, "{}", Chain(error));
+    }
+}
+
+/// Returns the result of a query that is simply repeated later, or logs its error.
+pub fn or_warn<T>(result: Result<T, impl std::error::Error>) -> Option<T> {
+    result.inspect_err(warn_of_query).ok()
+}
+
 /// Displays an error and its causes on one line. Some libraries include the cause in the error's own message, so a
 /// cause is skipped if the preceding message already ends with it.
 pub struct Chain<'a>(pub &'a dyn std::error::Error);

@@ -54,23 +54,28 @@ fn check_rotation(controller: &Controller, newest: u32, older: &[u32], findings:
     let users = controller.runtime.block_on(read_key_users(controller));
     for number in older {
         let finding = match &users {
-            Some(users) => {
+            Ok(users) => {
                 let hosts = users.get(number).map(Vec::as_slice).unwrap_or_default();
                 judge_old_key(*number, newest, hosts)
             }
-            None => Code::old_key_unchecked.found("the keys in use could not be read"),
+            Err(error) => Code::old_key_unchecked.found(format!(
+                "the keys in use could not be read: {}",
+                Chain(error)
+            )),
         };
         findings.add(finding.about(&format!("key {number}")));
     }
 }
 
-/// Reads which hosts use each key number. Returns `None` if the database cannot be read.
-async fn read_key_users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
+/// Reads which hosts use each key number.
+async fn read_key_users(
+    controller: &Controller,
+) -> Result<BTreeMap<u32, Vec<String>>, ha_db::StoreError> {
     let connection = &controller.settings.database.connection;
-    let database = Database::open_read_only(connection).await.ok()?;
+    let database = Database::open_read_only(connection).await?;
     let uses = database.host_key_uses().await;
     database.close().await;
-    uses.ok().map(key_users)
+    uses.map(key_users)
 }
 
 fn judge_secret(controller: &Controller) -> Finding {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use ha_support::clock;
+use ha_support::log::or_warn;
 use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::{Metric as _, metrics};
 
@@ -150,7 +151,7 @@ impl Worker {
     async fn has_expired(&self, notification: &Notification) -> bool {
         let period = self.queue.setup.notifications.notification_retry_period;
         // While the database is unavailable, the age is unknown and the notification is kept.
-        let Ok(now) = self.queue.reader.now().await else {
+        let Some(now) = or_warn(self.queue.reader.now().await) else {
             return false;
         };
         let newest = notification.events.last();
