@@ -51,6 +51,8 @@ const FEW_EVACUATIONS: usize = 8;
 /// How many running guests a survey includes while others are being evacuated. Each costs Nova a request, and the
 /// next evacuation waits for the survey.
 const REVIEWS_PER_SURVEY: usize = 4;
+/// The same while no evacuation is in progress. A slow Nova would otherwise delay a retry by minutes.
+const IDLE_REVIEWS_PER_SURVEY: usize = 32;
 
 impl Incident {
     /// A clause for a summary if some guest's ports or volumes were not checked; otherwise empty.
@@ -338,7 +340,7 @@ fn untracked_instances<'a>(
         .filter(move |id| awaits_blocklist_removal || !is_tracked(id))
 }
 
-/// The evacuated guests that run, and are checked in this survey. While others move, only a few are checked at a time.
+/// The evacuated guests that run, and are checked in this survey. They take turns.
 fn next_review_batch<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a String> {
     let mut ids = incident
         .instances
@@ -346,9 +348,12 @@ fn next_review_batch<'a>(turn: &Turn<'_>, incident: &'a Incident) -> Vec<&'a Str
         .filter(|(_, instance)| instance.runs_on_new_host() || instance.is_under_review(turn.timer))
         .map(|(id, _)| id)
         .collect();
-    if incident.any_instance(Instance::is_in_flight) {
-        keep_next_batch(&mut ids, turn.memory.reads.looked_up_ids());
-    }
+    let size = if incident.any_instance(Instance::is_in_flight) {
+        REVIEWS_PER_SURVEY
+    } else {
+        IDLE_REVIEWS_PER_SURVEY
+    };
+    keep_next_batch(&mut ids, turn.memory.reads.looked_up_ids(), size);
     ids
 }
 
@@ -402,9 +407,9 @@ impl Instance {
     }
 }
 
-/// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey, wrapping around at the
+/// Keeps up to `size` instances: those that follow the ones in the last survey, wrapping around at the
 /// end. For example, of `a` to `f`, it keeps `e`, `f`, `a` and `b` after `a` to `d` were surveyed.
-fn keep_next_batch(instances: &mut Vec<&String>, surveyed: &[String]) {
+fn keep_next_batch(instances: &mut Vec<&String>, surveyed: &[String], size: usize) {
     // The last batch ends where a surveyed instance is followed by one that was not surveyed.
     let successors = instances.iter().cycle().skip(1);
     let last_surveyed = instances
@@ -414,7 +419,7 @@ fn keep_next_batch(instances: &mut Vec<&String>, surveyed: &[String]) {
     if let Some(index) = last_surveyed {
         instances.rotate_left(index + 1);
     }
-    instances.truncate(REVIEWS_PER_SURVEY);
+    instances.truncate(size);
 }
 
 #[cfg(test)]
@@ -429,7 +434,7 @@ mod tests {
             let mut seen = BTreeSet::new();
             for _ in 0..count.div_ceil(REVIEWS_PER_SURVEY) {
                 let mut next: Vec<&String> = all.iter().collect();
-                keep_next_batch(&mut next, &surveyed);
+                keep_next_batch(&mut next, &surveyed, REVIEWS_PER_SURVEY);
                 assert!(next.len() <= REVIEWS_PER_SURVEY);
                 surveyed = next.into_iter().cloned().collect();
                 seen.extend(surveyed.clone());

@@ -40,9 +40,11 @@ pub struct Call<'a> {
     pub body: Option<&'a Value>,
     /// Overrides the client's default microversion, which is the revision of the service's API.
     pub microversion: Option<&'static str>,
+    /// Time that the request may take beyond the client's timeout.
+    pub extra_time: Duration,
 }
 
-/// A client that concurrent tasks can share.
+/// A client that concurrent tasks can share. Each call returns within the timeout, including any login.
 pub struct Client {
     settings: Settings,
     timeout: Duration,
@@ -81,16 +83,15 @@ impl<'a> Call<'a> {
             query,
             body: None,
             microversion: None,
+            extra_time: Duration::ZERO,
         }
     }
 
     pub fn with_body(method: Method, path: &'a [&'a str], body: &'a Value) -> Self {
         Call {
             method,
-            path,
-            query: &[],
             body: Some(body),
-            microversion: None,
+            ..Call::get(path, &[])
         }
     }
 
@@ -152,8 +153,12 @@ impl Client {
         Client::new(settings, self.timeout)
     }
 
-    /// Returns the deadline for an operation that starts now, however many requests it makes.
-    pub fn deadline(&self) -> Instant {
+    /// The time allowed for one request.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    fn deadline(&self) -> Instant {
         clock::now() + self.timeout
     }
 
@@ -161,13 +166,14 @@ impl Client {
     ///
     /// The request is retried in only one case: when a token cached from an earlier call is rejected with 401. That is
     /// safe, because a service returns 401 before it processes the request.
-    pub async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
-        Ok(to_json(&self.call_raw(call, deadline).await?))
+    pub async fn call(&self, call: &Call<'_>) -> Result<Value, Error> {
+        Ok(to_json(&self.call_raw(call).await?))
     }
 
     /// Like [`Client::call`], without parsing the body.
-    pub async fn call_raw(&self, call: &Call<'_>, deadline: Instant) -> Result<Vec<u8>, Error> {
+    pub async fn call_raw(&self, call: &Call<'_>) -> Result<Vec<u8>, Error> {
         let call_started_at = clock::now();
+        let deadline = self.deadline() + call.extra_time;
         let session = self.ensure_session(deadline).await?;
         let result = self.send(&session, call, deadline).await;
 
@@ -183,23 +189,28 @@ impl Client {
     }
 
     /// The token's project.
-    pub async fn project(&self, deadline: Instant) -> Result<Option<Project>, Error> {
-        Ok(self.ensure_session(deadline).await?.project.clone())
+    pub async fn project(&self) -> Result<Option<Project>, Error> {
+        Ok(self.ensure_session(self.deadline()).await?.project.clone())
     }
 
     /// Whether the token has the role `service`.
-    pub async fn has_service_role(&self, deadline: Instant) -> Result<bool, Error> {
-        Ok(self.ensure_session(deadline).await?.has_service_role)
+    pub async fn has_service_role(&self) -> Result<bool, Error> {
+        Ok(self.ensure_session(self.deadline()).await?.has_service_role)
     }
 
     /// The service types in the token's catalog.
-    pub async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        Ok(self.ensure_session(deadline).await?.service_types.clone())
+    pub async fn service_types(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self
+            .ensure_session(self.deadline())
+            .await?
+            .service_types
+            .clone())
     }
 
     /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
     /// because services cache tokens.
-    pub async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
+    pub async fn check_keystone(&self) -> Result<(), Error> {
+        let deadline = self.deadline();
         let keystone = &self.ensure_session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
         keystone

@@ -34,6 +34,9 @@ pub enum Error {
     /// The request may have been sent.
     #[error("no complete response from {url}")]
     NoResponse { url: String, source: Cause },
+    /// The request has succeeded, but its response exceeds the size limit.
+    #[error("the response from {url} is too large")]
+    TooLarge { url: String },
     /// The status is not 2xx. The body is null unless it is JSON.
     #[error("{url} returned {status}{}", quote_body(.body))]
     Status {
@@ -77,8 +80,10 @@ fn find_message(body: &Value) -> Option<&str> {
     fields.get("description").and_then(Value::as_str)
 }
 
-/// Joins the lines of a service's message into one line, and truncates it.
+/// Joins the lines of a service's message into one line, and truncates it. It may quote a tenant, so it gets no
+/// backticks, which would enclose a command.
 pub fn one_line(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let line = line.replace('`', "'");
     sanitize(&format!("{line:.QUOTED_CHARS_MAX$}"))
 }

@@ -16,9 +16,11 @@ use serde_json::Value;
 use super::error::{Cause, Error};
 use super::tls::{self, TlsFiles};
 
-/// Maximum size of a response body. It is enough for a page of instances that all have the maximum user data and
-/// metadata that Nova allows.
-const BODY_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response body. A listing that exceeds it is requested again in smaller pages.
+pub const BODY_BYTES_MAX: usize = 16 << 20;
+
+/// Maximum memory that a body may need once it is parsed as JSON.
+const PARSED_BYTES_MAX: usize = 64 << 20;
 
 /// A 2xx response.
 pub(super) struct Response<Body = Value> {
@@ -156,9 +158,10 @@ impl Api {
         let headers = std::mem::take(response.headers_mut());
         let status = response.status();
         match read_body(response).await {
-            Ok(body) if status.is_success() => Ok(Response { headers, body }),
+            Ok(Some(body)) if status.is_success() => Ok(Response { headers, body }),
+            Ok(None) if status.is_success() => Err(Error::TooLarge { url }),
             Ok(body) => {
-                let body = to_json(&body);
+                let body = to_json(&body.unwrap_or_default());
                 Err(Error::Status { url, status, body })
             }
             Err(source) => Err(Error::NoResponse { url, source }),
@@ -181,15 +184,27 @@ pub(super) fn to_json(body: &[u8]) -> Value {
     serde_json::from_slice(body).unwrap_or_default()
 }
 
-async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
+/// Reads the body. Returns None if it is too large to hold, or to parse.
+async fn read_body(mut response: reqwest::Response) -> Result<Option<Vec<u8>>, Cause> {
     let mut bytes = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| to_cause(&error))? {
         if bytes.len() + chunk.len() > BODY_BYTES_MAX {
-            return Err(format!("the body exceeds {} MiB", BODY_BYTES_MAX >> 20).into());
+            return Ok(None);
         }
         bytes.extend_from_slice(&chunk);
     }
-    Ok(bytes)
+    Ok((parsed_size(&bytes) <= PARSED_BYTES_MAX).then_some(bytes))
+}
+
+/// Estimates the memory for the structure of a parsed body. Even the smallest object allocates a whole node of a map.
+fn parsed_size(json: &[u8]) -> usize {
+    let cost = |byte: &u8| match byte {
+        b'{' => 640,
+        b'[' => 128,
+        b',' => 64,
+        _ => 0,
+    };
+    json.iter().map(cost).sum()
 }
 
 /// Reduces an error of the HTTP library to a short message.

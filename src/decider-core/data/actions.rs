@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,14 @@ use super::bmc_log::BmcLog;
 use super::cloud::{Crash, Duplicates, Guest, Inventory, LastRequest, Resources, Service};
 use super::codes::codes;
 use super::connections::{ConnectionQuery, Connections};
+use super::policy::Policy;
 use super::preflight::{Preflight, Samples};
 use super::queue::{Departure, QueueSearch, Queued};
+use crate::{CELL_WAIT, KDUMP_WAIT};
+
+/// How many times `api_timeout` a series of requests may take. The first request that fails ends a series, so this
+/// limit is reached only if OpenStack answers every request, and very slowly.
+const SERIES_TIMEOUTS: u32 = 30;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -211,6 +218,47 @@ impl Action {
                 | Action::ReadConnections { .. }
                 | Action::HandOver
         )
+    }
+
+    /// Whether the action takes a series of requests to OpenStack, each of which may use all of `api_timeout`.
+    pub fn is_series(&self) -> bool {
+        matches!(
+            self,
+            Action::ListServices
+                | Action::Survey { .. }
+                | Action::FindQueued { .. }
+                | Action::CheckRights { .. }
+                | Action::MeasureRoom
+                | Action::ReadConnections { .. }
+                | Action::Migrate { is_live: false, .. }
+                | Action::RemoveLeftovers { .. }
+                | Action::BindPorts { .. }
+                | Action::RepairAllocation { .. }
+                | Action::ResetState { .. }
+                | Action::ClearTask { .. }
+                | Action::RollBackDetach { .. }
+        )
+    }
+
+    /// How long the executor may take for the action.
+    pub fn time_limit(&self, policy: &Policy) -> Duration {
+        match self {
+            Action::AwaitKdump => KDUMP_WAIT,
+            Action::CheckDevices
+            | Action::PowerStatus { .. }
+            | Action::ReadBmcLog { .. }
+            | Action::EvictCephClients { .. }
+            | Action::InspectCeph { .. }
+            | Action::ReadBlocklist { .. }
+            | Action::ListSessions { .. }
+            | Action::Blocklist { .. }
+            | Action::Unblocklist { .. }
+            | Action::PowerOff { .. }
+            | Action::PowerOn { .. } => policy.fence_timeout,
+            // Nova's listings take `CELL_WAIT` longer while the database of one of its cells hangs.
+            _ if self.is_series() => SERIES_TIMEOUTS * policy.api_timeout + 2 * CELL_WAIT,
+            _ => policy.api_timeout,
+        }
     }
 
     /// The instance that the action moves to another host.

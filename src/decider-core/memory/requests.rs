@@ -7,10 +7,7 @@ use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use crate::{
-    Action, CELL_WAIT, Failure, FailureKind, KDUMP_WAIT, Outcome, Policy, Reply, Request, Timer,
-    seconds,
-};
+use crate::{Action, Failure, FailureKind, Outcome, Policy, Reply, Request, Timer, seconds};
 use ha_model::UtcTime;
 
 /// How long to wait for a reply beyond the executor's own timeout.
@@ -112,7 +109,7 @@ impl Requests {
             .collect();
         let ended = self.pending.extract_if(.., |(request, sent_at)| {
             let waited_for = timer.observed_for(*sent_at);
-            let wait_max = timeout(&request.action, policy) + REPLY_SLACK;
+            let wait_max = request.action.time_limit(policy) + REPLY_SLACK;
             results.contains_key(&request.id) || waited_for > wait_max
         });
         let mut finished_requests = Vec::new();
@@ -145,29 +142,6 @@ impl<O> Finished<O> {
             at: self.at,
             result: result.and_then(|outcome| extract(outcome).ok_or_else(unexpected)),
         }
-    }
-}
-
-/// How long the executor may take for an action.
-fn timeout(action: &Action, policy: &Policy) -> Duration {
-    match action {
-        Action::AwaitKdump => KDUMP_WAIT,
-        Action::CheckDevices
-        | Action::PowerStatus { .. }
-        | Action::ReadBmcLog { .. }
-        | Action::EvictCephClients { .. }
-        | Action::InspectCeph { .. }
-        | Action::ReadBlocklist { .. }
-        | Action::ListSessions { .. }
-        | Action::Blocklist { .. }
-        | Action::Unblocklist { .. }
-        | Action::PowerOff { .. }
-        | Action::PowerOn { .. } => policy.fence_timeout,
-        // Nova's listings take `CELL_WAIT` longer while the database of one of its cells hangs.
-        Action::ListServices => policy.api_timeout + CELL_WAIT,
-        Action::Survey { .. } => policy.api_timeout + 2 * CELL_WAIT,
-        Action::MeasureRoom => 2 * policy.api_timeout,
-        _ => policy.api_timeout,
     }
 }
 

@@ -50,11 +50,26 @@ impl Executor {
         }
     }
 
-    /// Runs one action. The clients enforce `api_timeout` and `fence_timeout`.
+    /// Runs one action. The clients enforce `api_timeout` and `fence_timeout` for each request.
     pub(super) async fn run(&self, request: &Request, permit: &Permit) -> Result<Outcome, Failure> {
         if request.action.is_effect() {
             permit.check(&self.setup.stop_file).await?;
         }
+        if !request.action.is_series() {
+            return self.dispatch(request).await;
+        }
+        let policy = &self.setup.policy;
+        let series = permit.confine(self.dispatch(request), policy.api_timeout);
+        let result = tokio::time::timeout(request.action.time_limit(policy), series).await;
+        result.unwrap_or_else(|_| {
+            Err(Failure {
+                kind: FailureKind::Unknown,
+                message: "OpenStack answers too slowly".to_owned(),
+            })
+        })
+    }
+
+    async fn dispatch(&self, request: &Request) -> Result<Outcome, Failure> {
         let host = request.host.as_str();
         // The outcome of an action that returns no data.
         let done = |()| Outcome::Done;

@@ -3,9 +3,12 @@
 //! The lease makes this decider the leader. An operator creates the stop file to suspend all effects.
 
 use std::fs::Metadata;
+use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use ha_decider_core::{Failure, FailureKind};
@@ -54,6 +57,27 @@ impl Permit {
         }
         Ok(())
     }
+
+    /// Runs a series of requests. Once it has taken `allowance`, it continues only under a valid lease, because the
+    /// next leader waits only that long for it to end.
+    pub(super) async fn confine<T>(
+        &self,
+        series: impl Future<Output = Result<T, Failure>>,
+        allowance: Duration,
+    ) -> Result<T, Failure> {
+        let allowed_until = clock::uptime() + allowance;
+        let mut series = pin!(series);
+        poll_fn(|context| {
+            if clock::uptime() < allowed_until || self.is_valid() {
+                return series.as_mut().poll(context);
+            }
+            Poll::Ready(Err(Failure {
+                kind: FailureKind::Unknown,
+                message: "the lease has expired".to_owned(),
+            }))
+        })
+        .await
+    }
 }
 
 /// Returns why the stop file counts as present, or None if it is certainly absent.
@@ -84,6 +108,20 @@ async fn read_metadata(path: PathBuf) -> io::Result<Metadata> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_long_series_sends_nothing_after_its_lease_has_ended() {
+        let permit = Permit::default();
+        let series = async || {
+            permit.revoke();
+            tokio::task::yield_now().await;
+            Ok("sent")
+        };
+        for (allowance, is_sent) in [(Duration::from_secs(3600), true), (Duration::ZERO, false)] {
+            permit.extend_to(Duration::MAX);
+            assert_eq!(permit.confine(series(), allowance).await.is_ok(), is_sent);
+        }
+    }
 
     async fn refusal(permit: &Permit, path: &Path) -> String {
         let failure = permit.check(path).await.unwrap_err();

@@ -21,11 +21,7 @@ pub struct Aggregate {
 impl Nova {
     pub async fn aggregates(&self) -> Result<Vec<Aggregate>, Failure> {
         let call = Call::get(&["os-aggregates"], &[]);
-        let page = self
-            .client
-            .call(&call, self.client.deadline())
-            .await
-            .map_err(request_failure)?;
+        let page = self.client.call(&call).await.map_err(request_failure)?;
         let read = |item| {
             Aggregate::deserialize(item).map_err(|error| Failure {
                 kind: FailureKind::Unknown,

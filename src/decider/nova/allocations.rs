@@ -9,7 +9,6 @@
 //! evacuation does the opposite, and removes the claim on the instance's new host.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use ha_decider_core::{Failure, Outcome};
 use ha_openstack::Error;
@@ -45,33 +44,29 @@ struct Allocation {
 
 impl Nova {
     /// Removes the instance's allocations on every compute node but its own, and on the providers below those nodes.
-    pub(super) async fn remove_foreign_allocations(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
+    pub(super) async fn remove_foreign_allocations(&self, instance: &str) -> Result<(), CallError> {
         let placement = placement::client(&self.client);
-        let mut claims = read_allocations(&placement, instance, deadline).await?;
+        let mut claims = read_allocations(&placement, instance).await?;
         // A stale claim exists only if there is a node besides the instance's own.
         if claims.compute_node_uuids().len() < 2 {
             return Ok(());
         }
-        let Some(consumer) = self.read_consumer(instance, deadline).await? else {
+        let Some(consumer) = self.read_consumer(instance).await? else {
             return Ok(());
         };
-        remove_other_nodes(&placement, &mut claims, consumer.node_name()?, deadline).await?;
+        remove_other_nodes(&placement, &mut claims, consumer.node_name()?).await?;
         // Without a claim on its own node, the update would leave the instance with no node at all.
         if claims.compute_node_uuids().is_empty() {
             return Ok(());
         }
-        write_allocations(&placement, instance, &claims, deadline).await
+        write_allocations(&placement, instance, &claims).await
     }
 
     /// Leaves the instance with a claim on its own node and no other. If the decider may not or cannot do that, the
     /// outcome names the command that does.
     pub(crate) async fn repair_allocation(&self, instance: &str) -> Result<Outcome, Failure> {
         let instance = checked_uuid(instance)?;
-        match self.claim_own_node(instance, self.client.deadline()).await {
+        match self.claim_own_node(instance).await {
             Ok(outcome) => Ok(outcome),
             Err(CallError::Denied(failure)) => Ok(Outcome::Skipped(format!(
                 "the allocation of {instance} may be wrong ({failure}); run `nova-manage placement heal_allocations --instance {instance} --force`"
@@ -80,41 +75,33 @@ impl Nova {
         }
     }
 
-    async fn claim_own_node(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<Outcome, CallError> {
+    async fn claim_own_node(&self, instance: &str) -> Result<Outcome, CallError> {
         // Placement is read first. It then rejects the update if a move begins after the instance was found idle.
         let placement = placement::client(&self.client);
-        let found = read_allocations(&placement, instance, deadline).await?;
-        let consumer = self.read_consumer(instance, deadline).await?;
+        let found = read_allocations(&placement, instance).await?;
+        let consumer = self.read_consumer(instance).await?;
         let Some(consumer) = consumer.filter(Consumer::is_settled) else {
             return Ok(Outcome::Done);
         };
         let node_name = consumer.node_name()?;
         let mut claims = found.clone();
-        remove_other_nodes(&placement, &mut claims, node_name, deadline).await?;
+        remove_other_nodes(&placement, &mut claims, node_name).await?;
         if claims.compute_node_uuids().is_empty() {
-            if let Some(need) = self.unhealable_need(instance, &consumer, deadline).await? {
+            if let Some(need) = self.unhealable_need(instance, &consumer).await? {
                 return Ok(Outcome::Skipped(format!(
                     "{instance} has no allocation on {node_name}, and needs {need}; give it one with `openstack resource provider allocation set`"
                 )));
             }
             let project = &consumer.tenant_id;
-            if consumer.has_ports()
-                && self
-                    .has_guaranteed_port(instance, project, deadline)
-                    .await?
-            {
+            if consumer.has_ports() && self.has_guaranteed_port(instance, project).await? {
                 let why = "a port has guaranteed bandwidth or packet rate";
                 return Err(CallError::hidden(why.to_owned()));
             }
-            let node_uuid = find_provider(&placement, node_name, deadline).await?;
+            let node_uuid = find_provider(&placement, node_name).await?;
             claims.add(node_uuid, &consumer)?;
         }
         if claims != found {
-            write_allocations(&placement, instance, &claims, deadline).await?;
+            write_allocations(&placement, instance, &claims).await?;
         }
         Ok(Outcome::Done)
     }
@@ -125,12 +112,11 @@ impl Nova {
         &self,
         instance: &str,
         consumer: &Consumer,
-        deadline: Instant,
     ) -> Result<Option<&'static str>, CallError> {
         if consumer.has_unhealable_device() {
             return Ok(Some("a vGPU or an accelerator"));
         }
-        if !consumer.has_cpu_policy() && self.has_pinned_cpus(instance, deadline).await? {
+        if !consumer.has_cpu_policy() && self.has_pinned_cpus(instance).await? {
             return Ok(Some("the dedicated CPUs that its image requests"));
         }
         Ok(None)
@@ -138,15 +124,10 @@ impl Nova {
 
     /// Reads the instance's topology, since its image may be gone or be a volume's. A credential that may not see the
     /// topology goes by the flavor, as `heal_allocations` would.
-    async fn has_pinned_cpus(&self, instance: &str, deadline: Instant) -> Result<bool, CallError> {
+    async fn has_pinned_cpus(&self, instance: &str) -> Result<bool, CallError> {
         let path = ["servers", instance, "topology"];
         let call = Call::get(&path, &[]).at(TOPOLOGY_MICROVERSION);
-        let topology = match self
-            .client
-            .call(&call, deadline)
-            .await
-            .map_err(CallError::from)
-        {
+        let topology = match self.client.call(&call).await.map_err(CallError::from) {
             Err(CallError::Denied(_)) => return Ok(false),
             result => result?,
         };
@@ -157,12 +138,8 @@ impl Nova {
     }
 
     /// Returns None if the instance has been deleted.
-    async fn read_consumer(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<Option<Consumer>, CallError> {
-        match self.read_server_record(instance, deadline).await? {
+    async fn read_consumer(&self, instance: &str) -> Result<Option<Consumer>, CallError> {
+        match self.read_server_record(instance).await? {
             Some(record) => Ok(Some(parse("server", &record)?)),
             None => Ok(None),
         }
@@ -172,10 +149,9 @@ impl Nova {
 async fn read_allocations(
     placement: &Client,
     instance: &str,
-    deadline: Instant,
 ) -> Result<InstanceAllocations, CallError> {
     let path = ["allocations", instance];
-    let response = placement.call(&Call::get(&path, &[]), deadline).await?;
+    let response = placement.call(&Call::get(&path, &[])).await?;
     Ok(parse("allocation", &response)?)
 }
 
@@ -183,12 +159,11 @@ async fn write_allocations(
     placement: &Client,
     instance: &str,
     claims: &InstanceAllocations,
-    deadline: Instant,
 ) -> Result<(), CallError> {
     let path = ["allocations", instance];
     let body = json!(claims);
     let call = Call::with_body(Method::PUT, &path, &body);
-    placement.call(&call, deadline).await.map_err(write_error)?;
+    placement.call(&call).await.map_err(write_error)?;
     Ok(())
 }
 
@@ -209,10 +184,9 @@ async fn remove_other_nodes(
     placement: &Client,
     claims: &mut InstanceAllocations,
     own_node_name: &str,
-    deadline: Instant,
 ) -> Result<(), CallError> {
     for node_uuid in claims.compute_node_uuids() {
-        let providers = list_provider_tree(placement, &node_uuid, deadline).await?;
+        let providers = list_provider_tree(placement, &node_uuid).await?;
         let is_own_node = providers
             .iter()
             .any(|provider| string_field(provider, "name") == Some(own_node_name));
@@ -224,14 +198,10 @@ async fn remove_other_nodes(
 }
 
 /// Returns the UUID of the provider with this name.
-async fn find_provider(
-    placement: &Client,
-    name: &str,
-    deadline: Instant,
-) -> Result<String, CallError> {
+async fn find_provider(placement: &Client, name: &str) -> Result<String, CallError> {
     let query = [("name", name)];
     let call = Call::get(&["resource_providers"], &query);
-    let listing = placement.call(&call, deadline).await?;
+    let listing = placement.call(&call).await?;
     let provider = items(&listing, "resource_providers")?.first();
     let uuid = provider.and_then(|provider| string_field(provider, "uuid"));
     uuid.map(str::to_owned)
@@ -239,14 +209,10 @@ async fn find_provider(
 }
 
 /// Lists a compute node's own provider and the providers below it, such as its GPUs.
-async fn list_provider_tree(
-    placement: &Client,
-    node_uuid: &str,
-    deadline: Instant,
-) -> Result<Vec<Value>, CallError> {
+async fn list_provider_tree(placement: &Client, node_uuid: &str) -> Result<Vec<Value>, CallError> {
     let query = [("in_tree", node_uuid)];
     let call = Call::get(&["resource_providers"], &query);
-    let listing = placement.call(&call, deadline).await?;
+    let listing = placement.call(&call).await?;
     Ok(items(&listing, "resource_providers")?.clone())
 }
 

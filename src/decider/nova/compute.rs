@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ha_decider_core::{
@@ -25,9 +25,10 @@ use tokio::sync::OnceCell;
 
 use super::direct::DirectClient;
 use super::failure::{is_not_found, request_failure};
+use super::listing::Listing;
 use super::marks::MarkCache;
 use super::placement;
-use super::records::{self, InstanceAction, RecordError};
+use super::records::{self, InstanceAction, ServerFields};
 
 /// The microversion of Queens, the first release that paginates migrations. With microversion 2.95 or later, an
 /// evacuated instance would stay stopped.
@@ -36,19 +37,19 @@ const MICROVERSION: &str = "compute 2.59";
 /// The microversion of Victoria, the first release that returns the error message of a failed instance action event.
 const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
 
-/// Number of instances per page. Each instance can have 64 kB of user data and another 64 kB of metadata.
-const SERVERS_PER_PAGE: &str = "100";
+/// Number of instances per page, unless they are too large for that.
+const SERVERS_PER_PAGE: usize = 100;
 
-/// Maximum number of pages in one listing. A longer listing fails.
-pub(super) const PAGES_MAX: usize = 200;
+/// How many of an instance's newest actions are read. Its owner can add any number.
+const ACTIONS_MAX: usize = 1000;
 
 /// Maximum number of concurrent requests for one inventory. Additional requests wait.
-pub(super) const CONCURRENT_REQUESTS_MAX: usize = 4;
+const CONCURRENT_REQUESTS_MAX: usize = 4;
 
 /// The longest `disabled_reason` that Nova accepts. A longer one is truncated.
 const REASON_CHARS_MAX: usize = 255;
 
-/// A client for the compute API of one cloud. Each method returns within the timeout, including any login.
+/// A client for the compute API of one cloud. The timeout applies to each request.
 ///
 /// There is one exception. After a service listing has timed out, the timeout for listings is extended by
 /// [`CELL_WAIT`], because Nova may be waiting for a hung cell.
@@ -110,18 +111,14 @@ impl Nova {
         }
     }
 
-    pub(super) async fn cinder(&self, deadline: Instant) -> Result<&DirectClient, Error> {
-        let create = async || {
-            self.new_cinder_client(deadline)
-                .await
-                .map(DirectClient::new)
-        };
+    pub(super) async fn cinder(&self) -> Result<&DirectClient, Error> {
+        let create = async || self.new_cinder_client().await.map(DirectClient::new);
         self.cinder.get_or_try_init(create).await
     }
 
     /// Returns a client for Cinder, under the service type that the catalog has.
-    pub(super) async fn new_cinder_client(&self, deadline: Instant) -> Result<Client, Error> {
-        let types = self.client.service_types(deadline).await?;
+    pub(super) async fn new_cinder_client(&self) -> Result<Client, Error> {
+        let types = self.client.service_types().await?;
         let service_type = if types.contains("volumev3") {
             "volumev3"
         } else {
@@ -130,13 +127,8 @@ impl Nova {
         Ok(self.client.for_service(service_type, "v3"))
     }
 
-    /// Returns the deadline for a listing that queries every cell.
-    pub(super) fn listing_deadline(&self) -> Instant {
-        self.client.deadline() + self.hung_cell_allowance()
-    }
-
     /// Returns the extra time that a listing gets while Nova seems to be waiting for a hung cell.
-    fn hung_cell_allowance(&self) -> Duration {
+    pub(super) fn hung_cell_allowance(&self) -> Duration {
         if self.suspects_hung_cell.load(Ordering::Relaxed) {
             CELL_WAIT
         } else {
@@ -146,20 +138,19 @@ impl Nova {
 
     /// Checks that Keystone responds, and lists the `nova-compute` services.
     pub async fn services(&self) -> Result<Vec<Service>, Failure> {
-        let deadline = self.client.deadline();
         self.client
-            .check_keystone(deadline)
+            .check_keystone()
             .await
             .map_err(request_failure)?;
         // A `baremetal` entry in the catalog means that the cloud has Ironic, so any service may manage bare-metal
         // nodes.
         let has_ironic = self
             .client
-            .service_types(deadline)
+            .service_types()
             .await
             .map_err(request_failure)?
             .contains("baremetal");
-        let mut services = self.list_services(deadline).await?;
+        let mut services = self.list_services().await?;
         for service in &mut services {
             service.may_be_ironic = has_ironic;
         }
@@ -174,17 +165,21 @@ impl Nova {
     }
 
     /// Lists the `nova-compute` services, and updates `suspects_hung_cell` from the time that this takes.
-    async fn list_services(&self, normal_deadline: Instant) -> Result<Vec<Service>, Failure> {
-        let path = ["os-services"];
-        let query = [("binary", "nova-compute")];
-        let deadline = normal_deadline + self.hung_cell_allowance();
-        let result = self
-            .list_all_pages(&path, &query, "services", records::parse_service, deadline)
-            .await;
+    async fn list_services(&self) -> Result<Vec<Service>, Failure> {
+        let call = Call {
+            extra_time: self.hung_cell_allowance(),
+            ..Call::get(&["os-services"], &[("binary", "nova-compute")])
+        };
+        let started_at = clock::now();
+        let result = self.client.call(&call).await;
         // Record this even after an error, so that the listing after a timeout gets more time.
-        let was_slow = clock::now() >= normal_deadline;
+        let was_slow = clock::now() - started_at >= self.client.timeout();
         self.suspects_hung_cell.store(was_slow, Ordering::Relaxed);
-        result
+        let page = result.map_err(request_failure)?;
+        let services = records::items(&page, "services")?.iter();
+        Ok(services
+            .map(records::parse_service)
+            .collect::<Result<_, _>>()?)
     }
 
     /// Reads the host's instances and migrations. Also reads the given `instances` and `traced` instances, whichever
@@ -197,10 +192,8 @@ impl Nova {
         instances: &[String],
         traced: &[String],
     ) -> Result<Inventory, Failure> {
-        // A hung cell delays two listings: that of the instances, and that of the migrations.
-        let deadline = self.client.deadline() + 2 * self.hung_cell_allowance();
         let (listed, marks) = tokio::join!(
-            self.list_servers_on(host, deadline),
+            self.list_servers_on(host),
             self.marks.get_or_refresh(&self.client)
         );
         let mut servers: BTreeMap<String, Server> = listed?
@@ -214,21 +207,19 @@ impl Nova {
             .chain(traced)
             .filter(|id| is_uuid(id) && !servers.contains_key(*id))
             .collect();
-        servers.extend(self.read_servers(unlisted, deadline).await?);
+        servers.extend(self.read_servers(unlisted).await?);
 
-        let migrations = self
-            .migrations_for_inventory(host, &servers, deadline)
-            .await?;
+        let migrations = self.migrations_for_inventory(host, &servers).await?;
 
         // These instances may have begun their migration after they were read above. Read them again, so that their
         // records are at least as recent as the migrations'.
         let idle = idle_with_open_migration(&servers, &migrations);
-        servers.extend(self.read_servers(idle, deadline).await?);
+        servers.extend(self.read_servers(idle).await?);
 
         let history_reads = servers
             .values_mut()
             .filter(|server| traced.contains(&server.id))
-            .map(|server| self.add_action_history(server, deadline))
+            .map(|server| self.add_action_history(server))
             .collect();
         concurrently(history_reads).await?;
 
@@ -296,7 +287,7 @@ impl Nova {
             message,
         };
         let server = self
-            .read_server(checked_uuid(instance)?, self.client.deadline())
+            .read_server(checked_uuid(instance)?)
             .await
             .map_err(|failure| not_sent(failure.message))?;
         match server {
@@ -335,10 +326,7 @@ impl Nova {
     async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {
         let path = ["os-services", checked_uuid(service)?];
         let call = Call::with_body(Method::PUT, &path, change);
-        self.client
-            .call(&call, self.client.deadline())
-            .await
-            .map_err(request_failure)?;
+        self.client.call(&call).await.map_err(request_failure)?;
         Ok(())
     }
 
@@ -346,22 +334,19 @@ impl Nova {
     pub(super) async fn post_action(&self, instance: &str, action: &Value) -> Result<(), Failure> {
         let path = ["servers", checked_uuid(instance)?, "action"];
         let call = Call::with_body(Method::POST, &path, action);
-        self.client
-            .call(&call, self.client.deadline())
-            .await
-            .map_err(request_failure)?;
+        self.client.call(&call).await.map_err(request_failure)?;
         Ok(())
     }
 
-    async fn list_servers_on(&self, host: &str, deadline: Instant) -> Result<Vec<Server>, Failure> {
-        let query = [
-            ("all_tenants", "1"),
-            ("host", host),
-            ("limit", SERVERS_PER_PAGE),
-        ];
-        let convert = |item: &Value| records::parse_server_on(host, item);
-        self.list_all_pages(&["servers", "detail"], &query, "servers", convert, deadline)
-            .await
+    async fn list_servers_on(&self, host: &str) -> Result<Vec<Server>, Failure> {
+        let listing = Listing {
+            page_size: SERVERS_PER_PAGE,
+            extra_time: self.hung_cell_allowance(),
+            ..Listing::new(&["servers", "detail"], "servers")
+        };
+        let query = [("all_tenants", "1"), ("host", host)];
+        let convert = |fields: ServerFields| fields.into_server_on(host);
+        listing.read(&self.client, &query, convert).await
     }
 
     /// Lists the host's migrations, and all migrations of those `servers` that are stopped or in error on another
@@ -370,13 +355,12 @@ impl Nova {
         &self,
         host: &str,
         servers: &BTreeMap<String, Server>,
-        deadline: Instant,
     ) -> Result<Vec<Migration>, Failure> {
-        let mut migrations = self.list_migrations(("host", host), deadline).await?;
+        let mut migrations = self.list_migrations(("host", host)).await?;
         let histories = servers
             .values()
             .filter(|server| server.is_down_elsewhere(host))
-            .map(|server| self.list_migrations(("instance_uuid", &server.id), deadline))
+            .map(|server| self.list_migrations(("instance_uuid", &server.id)))
             .collect();
         for migration in concurrently(histories).await?.into_iter().flatten() {
             // A migration from or to this host appears in both listings.
@@ -394,40 +378,25 @@ impl Nova {
     pub(super) async fn list_migrations(
         &self,
         filter: (&str, &str),
-        deadline: Instant,
     ) -> Result<Vec<Migration>, Failure> {
-        let path = ["os-migrations"];
-        self.list_all_pages(
-            &path,
-            &[filter],
-            "migrations",
-            records::parse_migration,
-            deadline,
-        )
-        .await
+        let listing = Listing {
+            extra_time: self.hung_cell_allowance(),
+            ..Listing::new(&["os-migrations"], "migrations")
+        };
+        let convert = |item: Value| records::parse_migration(&item);
+        listing.read(&self.client, &[filter], convert).await
     }
 
     /// Reads these instances, omitting deleted ones, and returns them with their IDs.
-    async fn read_servers(
-        &self,
-        ids: BTreeSet<&String>,
-        deadline: Instant,
-    ) -> Result<Vec<(String, Server)>, Failure> {
-        let reads = ids
-            .into_iter()
-            .map(|id| self.read_server(id, deadline))
-            .collect();
+    async fn read_servers(&self, ids: BTreeSet<&String>) -> Result<Vec<(String, Server)>, Failure> {
+        let reads = ids.into_iter().map(|id| self.read_server(id)).collect();
         let existing = concurrently(reads).await?.into_iter().flatten();
         Ok(existing.map(|server| (server.id.clone(), server)).collect())
     }
 
     /// Reads one instance; returns None if it was deleted.
-    pub(super) async fn read_server(
-        &self,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<Option<Server>, Failure> {
-        let record = self.read_server_record(id, deadline).await;
+    pub(super) async fn read_server(&self, id: &str) -> Result<Option<Server>, Failure> {
+        let record = self.read_server_record(id).await;
         match record.map_err(request_failure)? {
             Some(record) => Ok(Some(records::parse_server(&record)?)),
             None => Ok(None),
@@ -435,13 +404,9 @@ impl Nova {
     }
 
     /// Reads one instance without parsing it; returns None if it was deleted.
-    pub(super) async fn read_server_record(
-        &self,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<Option<Value>, Error> {
+    pub(super) async fn read_server_record(&self, id: &str) -> Result<Option<Value>, Error> {
         let path = ["servers", id];
-        match self.client.call(&Call::get(&path, &[]), deadline).await {
+        match self.client.call(&Call::get(&path, &[])).await {
             Ok(body) => Ok(Some(body.get("server").unwrap_or(&body).clone())),
             Err(error) if is_not_found(&error) => Ok(None),
             Err(error) => Err(error),
@@ -449,12 +414,8 @@ impl Nova {
     }
 
     /// Fills in the fields of `server` that come from its action history.
-    pub(super) async fn add_action_history(
-        &self,
-        server: &mut Server,
-        deadline: Instant,
-    ) -> Result<(), Failure> {
-        let actions = match self.list_actions(&server.id, deadline).await {
+    pub(super) async fn add_action_history(&self, server: &mut Server) -> Result<(), Failure> {
+        let actions = match self.list_actions(&server.id).await {
             // If the user lacks permission to read instance actions, continue without them instead of failing the whole
             // inventory. The coverage report shows the missing permission.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
@@ -466,20 +427,20 @@ impl Nova {
         server.is_last_request_delete = is_last_request_delete(&actions);
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == "error" {
-            server.open_rebuilds = self.open_rebuilds(&server.id, &actions, deadline).await;
+            server.open_rebuilds = self.open_rebuilds(&server.id, &actions).await;
         }
         // An evacuation is read often, and has its own rules.
         if server.task_state.is_some()
             && let Some(newest) = actions.first().filter(|action| action.name != "evacuate")
         {
-            server.last_request = self.read_progress(&server.id, newest, deadline).await;
+            server.last_request = self.read_progress(&server.id, newest).await;
         }
         let evacuation = newest_action(&actions, "evacuate");
         server.evacuation_started_at = evacuation.map(|action| action.started_at);
         if let Some(evacuation) = evacuation
             && evacuation.has_failed
         {
-            let error = self.read_action_error(server, evacuation, deadline).await;
+            let error = self.read_action_error(server, evacuation).await;
             server.evacuation_error = Some(error.message);
             server.evacuation_log = Some(error.log);
         }
@@ -491,75 +452,40 @@ impl Nova {
         &self,
         server: &Server,
         action: &InstanceAction,
-        deadline: Instant,
     ) -> records::ActionError {
         // An older Nova or a stricter policy may refuse the details. The message is then only less specific.
         let details = self
-            .read_action_details(&server.id, &action.request_id, deadline)
+            .read_action_details(&server.id, &action.request_id)
             .await
             .unwrap_or_default();
         records::parse_action_error(&details, &action.request_id, server.fault.as_deref())
     }
 
-    /// Reads an instance's action history, newest first.
-    pub(super) async fn list_actions(
-        &self,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<Vec<InstanceAction>, Failure> {
+    /// Reads an instance's action history, newest first. See [`may_be_truncated`].
+    pub(super) async fn list_actions(&self, id: &str) -> Result<Vec<InstanceAction>, Failure> {
         let path = ["servers", id, "os-instance-actions"];
-        self.list_all_pages(
-            &path,
-            &[],
-            "instanceActions",
-            records::parse_action,
-            deadline,
-        )
-        .await
+        let listing = Listing {
+            enough: ACTIONS_MAX,
+            ..Listing::new(&path, "instanceActions")
+        };
+        let convert = |item: Value| records::parse_action(&item);
+        listing.read(&self.client, &[], convert).await
     }
 
     pub(super) async fn read_action_details(
         &self,
         id: &str,
         request: &str,
-        deadline: Instant,
     ) -> Result<Value, Error> {
         let path = ["servers", id, "os-instance-actions", request];
         let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
-        self.client.call(&call, deadline).await
+        self.client.call(&call).await
     }
+}
 
-    /// Fetches every page of a listing, and converts the items under `key`.
-    pub(super) async fn list_all_pages<T>(
-        &self,
-        path: &[&str],
-        query: &[(&str, &str)],
-        key: &str,
-        convert: impl Fn(&Value) -> Result<T, RecordError>,
-        deadline: Instant,
-    ) -> Result<Vec<T>, Failure> {
-        let mut all = Vec::new();
-        let mut marker: Option<String> = None;
-        for _ in 0..PAGES_MAX {
-            let mut query = query.to_vec();
-            if let Some(marker) = &marker {
-                query.push(("marker", marker));
-            }
-            let page = self
-                .client
-                .call(&Call::get(path, &query), deadline)
-                .await
-                .map_err(request_failure)?;
-            for item in records::items(&page, key)? {
-                all.push(convert(item)?);
-            }
-            marker = records::next_marker(&page, key)?;
-            if marker.is_none() {
-                return Ok(all);
-            }
-        }
-        Err(RecordError::Malformed("listing", format!("{key} exceed {PAGES_MAX} pages")).into())
-    }
+/// Whether an instance may have older actions than these.
+pub(super) fn may_be_truncated(actions: &[InstanceAction]) -> bool {
+    actions.len() >= ACTIONS_MAX
 }
 
 /// Returns the IDs of the instances that have an open migration but no task state.

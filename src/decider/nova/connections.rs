@@ -4,41 +4,34 @@
 //! down, or only hides the data from the decider's credential.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use ha_decider_core::{Attachment, ConnectionQuery, Connections, Lookup, Port};
 use ha_openstack::client::Call;
-use ha_support::clock;
 
-use super::compute::{CONCURRENT_REQUESTS_MAX, Nova};
+use super::compute::Nova;
 use super::direct::CallError;
 use super::volumes::Statuses;
 
 impl Nova {
     /// Reads the ports and volumes of each instance, and returns them by instance ID. A failed read is recorded in the
-    /// instance's entry.
+    /// instance's entry. All are read at once, so that a service that hangs delays the answer by only one timeout.
     pub(crate) async fn connections(
         &self,
         queries: &[ConnectionQuery],
     ) -> BTreeMap<String, Connections> {
-        let deadline = self.client.deadline();
         let mut reads = Vec::new();
         for query in queries {
             reads.push(async move {
-                let connections = self.look_up_instance(query, deadline).await;
+                let connections = self.look_up_instance(query).await;
                 (query.instance.clone(), connections)
             });
         }
-        let reads = stream::iter(reads).buffer_unordered(CONCURRENT_REQUESTS_MAX);
-        reads.collect().await
+        join_all(reads).await.into_iter().collect()
     }
 
-    async fn look_up_instance(&self, query: &ConnectionQuery, deadline: Instant) -> Connections {
-        let (ports, volumes) = tokio::join!(
-            self.look_up_ports(query, deadline),
-            self.look_up_volumes(query, deadline)
-        );
+    async fn look_up_instance(&self, query: &ConnectionQuery) -> Connections {
+        let (ports, volumes) = tokio::join!(self.look_up_ports(query), self.look_up_volumes(query));
         let (attachments, volume_statuses) = volumes;
         Connections {
             ports,
@@ -47,15 +40,16 @@ impl Nova {
         }
     }
 
-    async fn look_up_ports(&self, query: &ConnectionQuery, deadline: Instant) -> Lookup<Vec<Port>> {
+    async fn look_up_ports(&self, query: &ConnectionQuery) -> Lookup<Vec<Port>> {
         if !query.has_ports {
             return Lookup::Found(Vec::new());
         }
-        match self.list_ports(query, halfway_to(deadline)).await {
+        match self.list_ports(query).await {
             Ok(ports) => Lookup::Found(ports),
+            Err(CallError::Failed(failure)) => Lookup::Unavailable(failure.message),
             Err(error) => {
                 let path = ["servers", &query.instance, "os-interface"];
-                let through_nova = self.client.call(&Call::get(&path, &[]), deadline).await;
+                let through_nova = self.client.call(&Call::get(&path, &[])).await;
                 classify_failed_lookup(error, through_nova.is_ok())
             }
         }
@@ -66,26 +60,19 @@ impl Nova {
     async fn look_up_volumes(
         &self,
         query: &ConnectionQuery,
-        deadline: Instant,
     ) -> (Lookup<Vec<Attachment>>, Result<Statuses, String>) {
         if query.volumes.is_empty() {
             return (Lookup::Found(Vec::new()), Ok(Statuses::new()));
         }
-        match self.read_volumes(query, halfway_to(deadline)).await {
+        match self.read_volumes(query).await {
             Ok((attachments, statuses)) => (Lookup::Found(attachments), Ok(statuses)),
             Err(error) => {
-                let statuses = self.statuses_through_nova(&query.volumes, deadline).await;
+                let statuses = self.statuses_through_nova(&query.volumes).await;
                 let attachments = classify_failed_lookup(error, statuses.is_ok());
                 (attachments, statuses.map_err(|failure| failure.message))
             }
         }
     }
-}
-
-/// Returns the deadline for a direct read, which leaves half of the remaining time for the fallback through Nova.
-fn halfway_to(deadline: Instant) -> Instant {
-    let now = clock::now();
-    now + deadline.saturating_duration_since(now) / 2
 }
 
 /// Classifies a failed direct read of Neutron or Cinder. If the read was denied but the service `answers_through_nova`,

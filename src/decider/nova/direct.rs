@@ -22,7 +22,7 @@ const REJECTION_CACHE_TIME: Duration = Duration::from_secs(300);
 
 /// A client for a service other than Nova. It keeps its session between calls.
 pub(super) struct DirectClient {
-    client: Client,
+    pub(super) client: Client,
     last_rejection: Mutex<Option<Rejection>>,
 }
 
@@ -50,15 +50,11 @@ impl DirectClient {
     }
 
     /// Sends a read request. After a 401, further reads fail without a request for [`REJECTION_CACHE_TIME`].
-    pub(super) async fn read(
-        &self,
-        call: &Call<'_>,
-        deadline: Instant,
-    ) -> Result<Value, CallError> {
+    pub(super) async fn read(&self, call: &Call<'_>) -> Result<Value, CallError> {
         if let Some(failure) = self.recent_rejection() {
             return Err(CallError::Denied(failure));
         }
-        match self.client.call(call, deadline).await {
+        match self.client.call(call).await {
             Ok(body) => Ok(body),
             Err(error) if error.status() == Some(StatusCode::UNAUTHORIZED) => {
                 let failure = request_failure(error);
@@ -73,8 +69,8 @@ impl DirectClient {
     }
 
     /// Sends a request that changes something. Unlike a read, it is sent even after a recent rejection.
-    pub(super) async fn change(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
-        self.client.call(call, deadline).await
+    pub(super) async fn change(&self, call: &Call<'_>) -> Result<Value, Error> {
+        self.client.call(call).await
     }
 
     /// Deletes a resource. One that is already gone counts as deleted.
@@ -82,16 +78,13 @@ impl DirectClient {
         &self,
         path: &[&str],
         microversion: Option<&'static str>,
-        deadline: Instant,
     ) -> Result<(), Error> {
         let call = Call {
             method: Method::DELETE,
-            path,
-            query: &[],
-            body: None,
             microversion,
+            ..Call::get(path, &[])
         };
-        match self.change(&call, deadline).await {
+        match self.change(&call).await {
             Ok(_) => Ok(()),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(()),
             Err(error) => Err(error),
@@ -134,7 +127,7 @@ impl From<Error> for CallError {
             }
             // The decider cannot reach the service. Nova may still be able to, so this does not show an outage.
             Error::Tls { .. } | Error::Url(_) | Error::Catalog(_) | Error::Connect { .. } => true,
-            Error::Login(_) | Error::NoResponse { .. } => false,
+            Error::Login(_) | Error::NoResponse { .. } | Error::TooLarge { .. } => false,
         };
         if is_denied {
             CallError::Denied(request_failure(error))

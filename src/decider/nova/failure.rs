@@ -29,7 +29,9 @@ pub(super) fn request_failure(error: Error) -> Failure {
             body,
             ..
         } if body.get("computeFault").is_some() => FailureKind::ServerError,
-        Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
+        Error::Status { .. } | Error::NoResponse { .. } | Error::TooLarge { .. } => {
+            FailureKind::Unknown
+        }
     };
     let mut message = sanitize(&Chain(&error).to_string());
     let is_about_a_server =

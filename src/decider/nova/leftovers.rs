@@ -7,8 +7,6 @@
 //! To remove what a live migration has left, the decider needs the Keystone role `service`. Cinder also accepts an
 //! administrator's password login.
 
-use std::time::Instant;
-
 use ha_decider_core::{Access, Failure, Outcome};
 use ha_openstack::Error;
 
@@ -26,11 +24,10 @@ impl Nova {
         is_running: bool,
     ) -> Result<Outcome, Failure> {
         let instance = checked_uuid(instance)?;
-        let deadline = self.client.deadline();
         let result = if is_running {
-            self.remove_unused_reservations(instance, deadline).await
+            self.remove_unused_reservations(instance).await
         } else {
-            self.remove_all_leftovers(instance, deadline).await
+            self.remove_all_leftovers(instance).await
         };
         match result {
             Ok(()) => Ok(Outcome::Done),
@@ -42,15 +39,11 @@ impl Nova {
     }
 
     /// Cleans up in Cinder, Neutron and Placement concurrently. All three are attempted, even if one fails.
-    async fn remove_all_leftovers(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
+    async fn remove_all_leftovers(&self, instance: &str) -> Result<(), CallError> {
         let (attachments, bindings, allocations) = tokio::join!(
-            self.repair_attachments(instance, deadline),
-            self.remove_inactive_bindings(instance, deadline),
-            self.remove_foreign_allocations(instance, deadline)
+            self.repair_attachments(instance),
+            self.remove_inactive_bindings(instance),
+            self.remove_foreign_allocations(instance)
         );
         attachments?;
         bindings?;
@@ -58,14 +51,10 @@ impl Nova {
     }
 
     /// Checks the permissions that the clean-up after a live migration needs.
-    pub(super) async fn test_cleanup(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<Access, Error> {
+    pub(super) async fn test_cleanup(&self, instance: &str) -> Result<Access, Error> {
         // The clean-up needs this listing. If it fails, granting the role would not help, so that error comes first.
-        self.read_nova_attachments(instance, deadline).await?;
-        if self.client.has_service_role(deadline).await? {
+        self.read_nova_attachments(instance).await?;
+        if self.client.has_service_role().await? {
             return Ok(Access::Granted);
         }
         let cause =

@@ -1,7 +1,5 @@
 //! Undoes what Nova and Cinder have recorded for a request that no host will execute.
 
-use std::time::Instant;
-
 use ha_decider_core::{Failure, FailureKind, LastRequest};
 use ha_openstack::client::Call;
 use reqwest::Method;
@@ -16,10 +14,9 @@ impl Nova {
     ///
     /// Nova can only reset an instance to `active` or `error`, so one that was stopped is stopped again.
     pub async fn clear_task(&self, instance: &str, request: LastRequest) -> Result<(), Failure> {
-        let deadline = self.client.deadline();
-        let mut server = self.read_server(checked_uuid(instance)?, deadline).await?;
+        let mut server = self.read_server(checked_uuid(instance)?).await?;
         if let Some(server) = &mut server {
-            self.add_action_history(server, deadline).await?;
+            self.add_action_history(server).await?;
         }
         let Some(server) = server.filter(|server| server.last_request == Some(request)) else {
             return Err(Failure {
@@ -42,19 +39,15 @@ impl Nova {
 
     /// Returns the instance's volumes that are `detaching` to `in-use`. Cinder ignores the request for any other.
     pub(crate) async fn roll_back_detach(&self, instance: &str) -> Result<(), Failure> {
-        let deadline = self.client.deadline();
-        let Some(server) = self.read_server(checked_uuid(instance)?, deadline).await? else {
+        let Some(server) = self.read_server(checked_uuid(instance)?).await? else {
             return Ok(());
         };
-        let cinder = self.cinder(deadline).await.map_err(request_failure)?;
+        let cinder = self.cinder().await.map_err(request_failure)?;
         let body = json!({"os-roll_detaching": {}});
         for volume in &server.volumes {
             let path = ["volumes", checked_uuid(volume)?, "action"];
             let call = Call::with_body(Method::POST, &path, &body);
-            cinder
-                .change(&call, deadline)
-                .await
-                .map_err(request_failure)?;
+            cinder.change(&call).await.map_err(request_failure)?;
         }
         Ok(())
     }
@@ -64,9 +57,8 @@ impl Nova {
         &self,
         instance: &str,
         action: &InstanceAction,
-        deadline: Instant,
     ) -> Option<LastRequest> {
-        let events = self.try_read_events(instance, action, deadline).await?;
+        let events = self.try_read_events(instance, action).await?;
         Some(LastRequest {
             made_at: action.started_at,
             step_at: events.iter().map(|event| event.started_at).max(),

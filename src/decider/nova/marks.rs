@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::failure::request_failure;
+use super::listing::Listing;
 use super::records;
 
 /// Maximum age of the cached marks that a failover uses.
@@ -27,10 +28,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// Maximum time that a failover waits for the marks.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-
-/// Maximum number of marked images per query, which is Glance's default page limit. If there are more, the image marks
-/// are reported as unread.
-const IMAGES_MAX: &str = "1000";
 
 /// The latest marks; None until they have been read once.
 #[derive(Default)]
@@ -133,15 +130,14 @@ impl MarkCache {
         {
             return marks;
         }
-        let deadline = client.deadline().min(clock::now() + WAIT_MAX);
-        self.refresh(client, deadline).await
+        self.refresh(client, WAIT_MAX).await
     }
 
-    /// Reads the marks and updates the cache, however recent it is.
-    pub(super) async fn refresh(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
+    /// Reads the marks and updates the cache, however recent it is. A source that takes over `wait_max` has failed.
+    pub(super) async fn refresh(&self, client: &Client, wait_max: Duration) -> Arc<Marks> {
         let (aggregates, images) = tokio::join!(
-            read_aggregates(client, deadline),
-            read_image_marks(client, deadline)
+            within(wait_max, read_aggregates(client)),
+            within(wait_max, read_image_marks(client))
         );
         let mut cache = self.0.lock();
         let mut marks = match cache.take() {
@@ -161,15 +157,27 @@ impl MarkCache {
     }
 }
 
+async fn within<T>(
+    wait_max: Duration,
+    read: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let timed_out = Failure {
+        kind: FailureKind::Unknown,
+        message: "timed out".to_owned(),
+    };
+    let result = tokio::time::timeout(wait_max, read).await;
+    result.unwrap_or(Err(timed_out))
+}
+
 /// Whether a read may succeed if it is retried soon. A refused read would only be refused again.
 fn is_outage(failure: &Failure) -> bool {
     failure.kind != FailureKind::Refused
 }
 
 /// Reads the marks that each host gets from its aggregates, and the names of those aggregates.
-async fn read_aggregates(client: &Client, deadline: Instant) -> Result<Aggregates, Failure> {
+async fn read_aggregates(client: &Client) -> Result<Aggregates, Failure> {
     let page = client
-        .call(&Call::get(&["os-aggregates"], &[]), deadline)
+        .call(&Call::get(&["os-aggregates"], &[]))
         .await
         .map_err(request_failure)?;
     let mut values = MarkValues::new();
@@ -199,55 +207,36 @@ async fn read_aggregates(client: &Client, deadline: Instant) -> Result<Aggregate
 }
 
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
-async fn read_image_marks(client: &Client, deadline: Instant) -> Result<MarkValues, Failure> {
+async fn read_image_marks(client: &Client) -> Result<MarkValues, Failure> {
     let mut values = MarkValues::new();
-    let service_types = client
-        .service_types(deadline)
-        .await
-        .map_err(request_failure)?;
+    let service_types = client.service_types().await.map_err(request_failure)?;
     if !service_types.contains("image") {
         return Ok(values);
     }
     let glance = client.for_service("image", "v2");
+    let listing = Listing::new(&["images"], "images");
+    let convert = |image: Value| {
+        let id = records::string_field(&image, "id");
+        Ok(id.map(|id| (id.to_owned(), marks_of_image(&image))))
+    };
     let queries = marked_image_queries();
-    let calls: Vec<_> = queries
-        .iter()
-        .map(|query| Call::get(&["images"], query))
-        .collect();
-    let requests: Vec<_> = calls
-        .iter()
-        .map(|call| glance.call(call, deadline))
-        .collect();
-    for page in try_join_all(requests).await.map_err(request_failure)? {
-        let has_more_pages = page.get("next").is_some();
-        if has_more_pages {
-            let message = format!("more than {IMAGES_MAX} images have the mark");
-            return Err(Failure {
-                kind: FailureKind::Unknown,
-                message,
-            });
-        }
-        for image in records::items(&page, "images")? {
-            if let Some(id) = records::string_field(image, "id") {
-                values.insert(id.to_owned(), marks_of_image(image));
-            }
-        }
+    let mut requests = Vec::new();
+    for query in &queries {
+        requests.push(listing.read(&glance, query, convert));
+    }
+    for images in try_join_all(requests).await? {
+        values.extend(images.into_iter().flatten());
     }
     Ok(values)
 }
 
 /// Returns the Glance queries that together list all images with the tag or the property.
-fn marked_image_queries() -> Vec<[(&'static str, &'static str); 4]> {
+fn marked_image_queries() -> Vec<[(&'static str, &'static str); 3]> {
     let mut queries = Vec::new();
     for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
         // Glance lists either the hidden images or the others.
         for hidden in ["false", "true"] {
-            queries.push([
-                filter,
-                ("os_hidden", hidden),
-                ("visibility", "all"),
-                ("limit", IMAGES_MAX),
-            ]);
+            queries.push([filter, ("os_hidden", hidden), ("visibility", "all")]);
         }
     }
     queries

@@ -10,6 +10,7 @@ mod direct;
 mod failure;
 mod fleet;
 mod leftovers;
+mod listing;
 mod lost_requests;
 mod marks;
 mod placement;

@@ -100,7 +100,7 @@ async fn get<T: DeserializeOwned>(
     query: &[(&str, &str)],
 ) -> Result<T, Failure> {
     let body = client
-        .call(&Call::get(&[path], query), client.deadline())
+        .call(&Call::get(&[path], query))
         .await
         .map_err(request_failure)?;
     serde_json::from_value(body).map_err(|_| Failure {

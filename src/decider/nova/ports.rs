@@ -3,8 +3,6 @@
 //! A binding connects a port to one host. A live migration adds an inactive binding for its target host, and names
 //! that host in the profile of the active one.
 
-use std::time::Instant;
-
 use ha_decider_core::{ConnectionQuery, Failure, FailureKind, Port};
 use ha_openstack::Error;
 use ha_openstack::client::Call;
@@ -28,22 +26,18 @@ type Profile = serde_json::Map<String, Value>;
 impl Nova {
     /// Lists an instance's ports. Call this only for an instance that is known to have ports, because an empty listing
     /// is taken to mean that Neutron hides them.
-    pub(super) async fn list_ports(
-        &self,
-        query: &ConnectionQuery,
-        deadline: Instant,
-    ) -> Result<Vec<Port>, CallError> {
+    pub(super) async fn list_ports(&self, query: &ConnectionQuery) -> Result<Vec<Port>, CallError> {
         let instance = &query.instance;
         let (listed, server) = tokio::join!(
-            self.list_ports_with_records(instance, &query.project, deadline),
-            self.read_server(checked_uuid(instance)?, deadline)
+            self.list_ports_with_records(instance, &query.project),
+            self.read_server(checked_uuid(instance)?)
         );
         let listed = listed?;
         let host = server?.and_then(|server| server.host).unwrap_or_default();
         let mut ports = Vec::new();
         for (mut port, _) in listed {
             if port.is_down || !port.is_bound_to(&host) || query.has_unfinished_live_migration {
-                let mut hosts = self.list_visible_bindings(&port.id, deadline).await?;
+                let mut hosts = self.list_visible_bindings(&port.id).await?;
                 // A binding on the instance's own host matters most, since it makes binding the port there fail.
                 hosts.sort_by_key(|other| other.eq_ignore_ascii_case(&host));
                 port.inactive_binding = hosts.pop();
@@ -59,21 +53,14 @@ impl Nova {
         &self,
         instance: &str,
         project: &str,
-        deadline: Instant,
     ) -> Result<bool, CallError> {
-        let ports = self
-            .list_ports_with_records(instance, project, deadline)
-            .await?;
+        let ports = self.list_ports_with_records(instance, project).await?;
         Ok(ports.iter().any(|(_, record)| has_guarantee(record)))
     }
 
     /// Like [`Nova::list_inactive_bindings`], but returns no hosts if the decider may not list the bindings.
-    async fn list_visible_bindings(
-        &self,
-        port: &str,
-        deadline: Instant,
-    ) -> Result<Vec<String>, CallError> {
-        match self.list_inactive_bindings(port, deadline).await {
+    async fn list_visible_bindings(&self, port: &str) -> Result<Vec<String>, CallError> {
+        match self.list_inactive_bindings(port).await {
             Err(CallError::Denied(_)) => Ok(Vec::new()),
             result => result,
         }
@@ -83,7 +70,6 @@ impl Nova {
         &self,
         instance: &str,
         project: &str,
-        deadline: Instant,
     ) -> Result<Vec<(Port, Value)>, CallError> {
         // Any user can put the instance's ID on a port of another project. Nova ignores such a port too.
         let query = [
@@ -91,7 +77,7 @@ impl Nova {
             ("project_id", project),
         ];
         let call = Call::get(&["ports"], &query);
-        let listing = self.neutron.read(&call, deadline).await?;
+        let listing = self.neutron.read(&call).await?;
         let records = items(&listing, "ports")?;
 
         // Neutron does not refuse a listing, but omits the ports and fields that the user may not see.
@@ -114,21 +100,18 @@ impl Nova {
     /// A migration binds the ports to its target before Nova shows the new host. To avoid undoing that, the instance is
     /// read again after the ports, and nothing is changed unless it is still on `host` and has no task.
     pub(crate) async fn bind_ports(&self, instance: &str, host: &str) -> Result<(), Failure> {
-        let deadline = self.client.deadline();
-        let server = self.read_server(instance, deadline).await?;
+        let server = self.read_server(instance).await?;
         let project = server.ok_or_else(not_idle)?.project;
-        let ports = self
-            .list_ports_with_records(instance, &project, deadline)
-            .await;
+        let ports = self.list_ports_with_records(instance, &project).await;
         let ports = ports.map_err(CallError::into_failure)?;
         let mut bindings = Vec::new();
         for (port, _) in &ports {
-            let hosts = self.list_visible_bindings(&port.id, deadline).await;
+            let hosts = self.list_visible_bindings(&port.id).await;
             for other_host in hosts.map_err(CallError::into_failure)? {
                 bindings.push((port.id.as_str(), other_host));
             }
         }
-        let server = self.read_server(instance, deadline).await?;
+        let server = self.read_server(instance).await?;
         let is_idle_on_host = server.is_some_and(|server| {
             server.host.as_deref() == Some(host) && server.task_state.is_none()
         });
@@ -136,36 +119,31 @@ impl Nova {
             return Err(not_idle());
         }
 
-        let has_service_role = self.client.has_service_role(deadline).await;
+        let has_service_role = self.client.has_service_role().await;
         if bindings.is_empty() || !has_service_role.map_err(request_failure)? {
-            return self.update_ports(&ports, host, deadline).await;
+            return self.update_ports(&ports, host).await;
         }
         // The bindings go first, because only an update of the port makes the host's agent look at it again.
         for (port, other_host) in &bindings {
-            let result = self.delete_binding(port, other_host, deadline).await;
+            let result = self.delete_binding(port, other_host).await;
             result.map_err(request_failure)?;
         }
         // The request has now taken effect in part, whatever the update's failure says.
-        let result = self.update_ports(&ports, host, deadline).await;
+        let result = self.update_ports(&ports, host).await;
         result.map_err(|failure| Failure {
             kind: FailureKind::Unknown,
             ..failure
         })
     }
 
-    async fn update_ports(
-        &self,
-        ports: &[(Port, Value)],
-        host: &str,
-        deadline: Instant,
-    ) -> Result<(), Failure> {
+    async fn update_ports(&self, ports: &[(Port, Value)], host: &str) -> Result<(), Failure> {
         for (port, record) in ports {
             let Some(change) = binding_change(port, profile_of(record), host) else {
                 continue;
             };
             let path = ["ports", checked_uuid(&port.id)?];
             let call = Call::with_body(Method::PUT, &path, &change);
-            let result = self.neutron.change(&call, deadline).await;
+            let result = self.neutron.change(&call).await;
             result.map_err(request_failure)?;
         }
         Ok(())
@@ -173,41 +151,33 @@ impl Nova {
 
     /// Deletes the bindings that a live migration has prepared on its target. Does nothing if the decider lacks the
     /// role `service`, which Neutron requires for this.
-    pub(super) async fn remove_inactive_bindings(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
-        if !self.client.has_service_role(deadline).await? {
+    pub(super) async fn remove_inactive_bindings(&self, instance: &str) -> Result<(), CallError> {
+        if !self.client.has_service_role().await? {
             return Ok(());
         }
         let path = ["servers", instance, "os-interface"];
-        let interfaces = self.client.call(&Call::get(&path, &[]), deadline).await?;
+        let interfaces = self.client.call(&Call::get(&path, &[])).await?;
         for interface in items(&interfaces, "interfaceAttachments")? {
             let Some(port) = string_field(interface, "port_id") else {
                 continue;
             };
-            for host in self.list_inactive_bindings(port, deadline).await? {
-                self.delete_binding(port, &host, deadline).await?;
+            for host in self.list_inactive_bindings(port).await? {
+                self.delete_binding(port, &host).await?;
             }
         }
         Ok(())
     }
 
-    async fn delete_binding(&self, port: &str, host: &str, deadline: Instant) -> Result<(), Error> {
+    async fn delete_binding(&self, port: &str, host: &str) -> Result<(), Error> {
         let path = ["ports", port, "bindings", host];
         let microversion = None;
-        self.neutron.delete(&path, microversion, deadline).await
+        self.neutron.delete(&path, microversion).await
     }
 
     /// Returns the hosts to which the port has an inactive binding.
-    async fn list_inactive_bindings(
-        &self,
-        port: &str,
-        deadline: Instant,
-    ) -> Result<Vec<String>, CallError> {
+    async fn list_inactive_bindings(&self, port: &str) -> Result<Vec<String>, CallError> {
         let path = ["ports", checked_uuid(port)?, "bindings"];
-        let listing = self.neutron.read(&Call::get(&path, &[]), deadline).await?;
+        let listing = self.neutron.read(&Call::get(&path, &[])).await?;
         let bindings = items(&listing, "bindings")?.iter();
         Ok(bindings
             .filter(|binding| string_field(binding, "status") == Some("INACTIVE"))

@@ -1,12 +1,11 @@
 //! Finds the requests that Nova may have queued for a host, in the action history of the instances that have left it.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use ha_decider_core::{Departure, Failure, Queued};
 use ha_model::UtcTime;
 
-use super::compute::{Nova, checked_uuid, concurrently};
+use super::compute::{Nova, checked_uuid, concurrently, may_be_truncated};
 use super::records::InstanceAction;
 
 /// The tolerance when an action's time is compared with another of Nova's. Nova stores only whole seconds, and
@@ -20,11 +19,10 @@ impl Nova {
         since: UtcTime,
         departures: &BTreeMap<String, Departure>,
     ) -> Result<BTreeMap<String, Queued>, Failure> {
-        let deadline = self.client.deadline();
         let mut searches = Vec::new();
         for (id, departure) in departures {
             searches.push(async move {
-                let queued = self.queued_for(id, since, departure, deadline).await?;
+                let queued = self.queued_for(id, since, departure).await?;
                 Ok((id.clone(), queued))
             });
         }
@@ -36,15 +34,14 @@ impl Nova {
         instance: &str,
         since: UtcTime,
         departure: &Departure,
-        deadline: Instant,
     ) -> Result<Queued, Failure> {
-        let actions = self.list_actions(checked_uuid(instance)?, deadline).await;
+        let actions = self.list_actions(checked_uuid(instance)?).await;
         let queued = actions.map(|actions| newest_request(actions, since, departure));
         if queued == Ok(Queued::Nothing) {
             return queued;
         }
         // A deleted instance has no disks left to harm, whether or not Nova still lists its actions.
-        match self.read_server(instance, deadline).await? {
+        match self.read_server(instance).await? {
             Some(_) => queued,
             None => Ok(Queued::Nothing),
         }
@@ -55,11 +52,19 @@ impl Nova {
 fn newest_request(actions: Vec<InstanceAction>, since: UtcTime, departure: &Departure) -> Queued {
     let is_before =
         |first: UtcTime, second: UtcTime| second.seconds_since(first) > CLOCK_SLACK_SECONDS;
+    let may_lack_requests = may_be_truncated(&actions)
+        && actions
+            .last()
+            .is_some_and(|oldest| !is_before(oldest.started_at, since));
     let newest = actions.into_iter().find(|action| {
         let is_after_departure = departure
             .requested_at
             .is_some_and(|left_at| is_before(left_at, action.started_at));
         action.name != "evacuate" && !is_before(action.started_at, since) && !is_after_departure
     });
-    newest.map_or(Queued::Nothing, |action| Queued::Request(action.name))
+    match newest {
+        Some(action) => Queued::Request(action.name),
+        None if may_lack_requests => Queued::Request("unknown".to_owned()),
+        None => Queued::Nothing,
+    }
 }

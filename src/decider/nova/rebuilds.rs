@@ -4,13 +4,12 @@
 //! each step that a host takes for it as an event of that action.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use ha_decider_core::{Failure, FailureKind};
 use ha_model::UtcTime;
 use serde_json::json;
 
-use super::compute::{Nova, checked_uuid};
+use super::compute::{Nova, checked_uuid, may_be_truncated};
 use super::records::{self, ComputeEvent, InstanceAction};
 
 /// Maximum number of unfinished evacuations that are examined. With more, the result is unknown.
@@ -31,14 +30,13 @@ impl Nova {
     }
 
     async fn has_task_to_reset(&self, instance: &str) -> Result<bool, Failure> {
-        let deadline = self.client.deadline();
-        let Some(mut server) = self.read_server(checked_uuid(instance)?, deadline).await? else {
+        let Some(mut server) = self.read_server(checked_uuid(instance)?).await? else {
             return Ok(false);
         };
         if server.is_rebuilding() {
             return Ok(true);
         }
-        self.add_action_history(&mut server, deadline).await?;
+        self.add_action_history(&mut server).await?;
         Ok(server.has_stale_task())
     }
 
@@ -52,7 +50,6 @@ impl Nova {
         &self,
         instance: &str,
         actions: &[InstanceAction],
-        deadline: Instant,
     ) -> Option<BTreeMap<String, UtcTime>> {
         // An empty history may mean that the decider is not allowed to read it.
         if actions.is_empty() {
@@ -66,14 +63,14 @@ impl Nova {
             if examined_count == UNFINISHED_MAX {
                 return None;
             }
-            let Some(events) = self.try_read_events(instance, evacuation, deadline).await else {
+            let Some(events) = self.try_read_events(instance, evacuation).await else {
                 // Any host may be working on an evacuation whose events cannot be read.
                 return None;
             };
             // Only the evacuations since the last successful one count, and the remaining ones are older.
             let has_succeeded = !events.is_empty() && events.iter().all(|event| event.is_finished);
             if has_succeeded {
-                break;
+                return Some(began_at_by_host);
             }
             for event in events {
                 let Some(host) = event.host else {
@@ -84,7 +81,7 @@ impl Nova {
                 began_at_by_host.entry(host).or_insert(event.started_at);
             }
         }
-        Some(began_at_by_host)
+        (!may_be_truncated(actions)).then_some(began_at_by_host)
     }
 
     /// Reads the steps that hosts have begun for an action. Returns None after any error.
@@ -92,10 +89,9 @@ impl Nova {
         &self,
         instance: &str,
         action: &InstanceAction,
-        deadline: Instant,
     ) -> Option<Vec<ComputeEvent>> {
         let details = self
-            .read_action_details(instance, &action.request_id, deadline)
+            .read_action_details(instance, &action.request_id)
             .await
             .ok()?;
         records::parse_compute_events(&details).ok()

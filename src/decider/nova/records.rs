@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_decider_core::{Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service};
 use ha_model::UtcTime;
 use ha_openstack::error::one_line;
-use reqwest::Url;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
@@ -121,8 +120,8 @@ enum Image {
 }
 
 #[derive(Deserialize)]
-struct Reference {
-    id: String,
+pub(super) struct Reference {
+    pub(super) id: String,
 }
 
 #[derive(Deserialize)]
@@ -142,6 +141,19 @@ impl Flavor {
 }
 
 impl ServerFields {
+    /// Converts an instance from a listing that was filtered by `host`. Fails if the instance is on a different host.
+    pub(super) fn into_server_on(self, host: &str) -> Result<Server, RecordError> {
+        let server = self.into_server()?;
+        // Nova's database compares host names case-insensitively.
+        match &server.host {
+            Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
+            _ => Err(RecordError::MissingRight(
+                "ignored the host filter and listed instances of other hosts",
+                "servers:allow_all_filters",
+            )),
+        }
+    }
+
     /// Converts the fields. Those that come from other requests, such as the action history, are left empty.
     pub(super) fn into_server(self) -> Result<Server, RecordError> {
         let HostAttribute::Visible(host) = self.host else {
@@ -223,19 +235,6 @@ fn is_mark_key(key: &str) -> bool {
 
 pub(super) fn parse_server(value: &Value) -> Result<Server, RecordError> {
     parse::<ServerFields>("instance", value)?.into_server()
-}
-
-/// Parses an instance from a listing that was filtered by `host`. Fails if the instance is on a different host.
-pub(super) fn parse_server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
-    let server = parse_server(value)?;
-    // Nova's database compares host names case-insensitively.
-    match &server.host {
-        Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
-        _ => Err(RecordError::MissingRight(
-            "ignored the host filter and listed instances of other hosts",
-            "servers:allow_all_filters",
-        )),
-    }
 }
 
 /// Parses a migration. Fails if it names no host at all, because Nova then hides the hosts.
@@ -399,36 +398,6 @@ pub(super) fn parse_group_members(value: &Value) -> Result<Vec<(String, Group)>,
 pub(super) fn items<'a>(page: &'a Value, key: &str) -> Result<&'a Vec<Value>, RecordError> {
     let items = page.get(key).and_then(Value::as_array);
     items.ok_or_else(|| RecordError::Malformed("page", format!("it has no list {key:?}")))
-}
-
-/// Returns the pagination marker for the next page. The `next` link itself is not used, because behind a proxy it often
-/// names the wrong server.
-pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, RecordError> {
-    match page.get(format!("{key}_links")).or(page.get("links")) {
-        Some(links) => next_marker_in_links(links),
-        None => Ok(None),
-    }
-}
-
-/// Returns the marker of the `next` link in a page's list of links, or None on the last page.
-pub(super) fn next_marker_in_links(links: &Value) -> Result<Option<String>, RecordError> {
-    let mut links = links.as_array().into_iter().flatten();
-    let Some(next) = links.find(|link| string_field(link, "rel") == Some("next")) else {
-        return Ok(None);
-    };
-    match marker_parameter(next) {
-        Some(marker) => Ok(Some(marker)),
-        None => Err(RecordError::Malformed(
-            "link",
-            "it has no marker".to_owned(),
-        )),
-    }
-}
-
-fn marker_parameter(link: &Value) -> Option<String> {
-    let url = Url::parse(string_field(link, "href")?).ok()?;
-    let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
-    Some(marker.into_owned())
 }
 
 pub(super) fn string_field<'a>(record: &'a Value, key: &str) -> Option<&'a str> {

@@ -128,8 +128,7 @@ impl Cloud {
             volumes: Vec::new(),
         };
         let (nova, _) = self.serve();
-        let deadline = nova.client.deadline();
-        nova.list_ports(&query, deadline).await.unwrap()
+        nova.list_ports(&query).await.unwrap()
     }
 
     /// Returns the advice, or None if the allocation was written.
@@ -256,8 +255,7 @@ async fn only_a_rebuild_keeps_its_reservation_from_the_clean_up() {
         let mut cloud = Cloud::new();
         cloud.server["OS-EXT-STS:task_state"] = task.into();
         let (nova, changes) = cloud.serve();
-        let deadline = nova.client.deadline();
-        nova.repair_attachments(INSTANCE, deadline).await.unwrap();
+        nova.repair_attachments(INSTANCE).await.unwrap();
 
         let mut expected = vec![format!("DELETE {CONNECTED}"), "POST action".to_owned()];
         if !is_kept {

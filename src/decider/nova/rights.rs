@@ -10,7 +10,7 @@
 //! A [`Right`] is one such permission, and a [`Sample`] is an existing instance on which it is tested.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
 use ha_decider_core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
@@ -22,11 +22,12 @@ use serde_json::{Value, json};
 
 use super::compute::Nova;
 use super::failure::{is_not_found, request_failure};
+use super::listing::{PAGES_MAX, endless};
 use super::records;
 
-/// The timeout for the whole check. It keeps one hung service from delaying instances that do not depend on that
-/// service.
-const DURATION_MAX: Duration = Duration::from_secs(15);
+/// How long further samples are tried for one permission. This keeps a hung service from delaying instances that do not
+/// depend on it by more than one timeout.
+const SAMPLING_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The last microversion that includes Nova's proxy APIs for Cinder and Glance.
 pub(super) const PROXY_MICROVERSION: &str = "compute 2.35";
@@ -38,7 +39,6 @@ impl Nova {
     /// Tests the permission to update services, and each permission listed in `samples`. Also lists the server groups,
     /// whose affinity rules restrict where an instance can be evacuated to.
     pub async fn preflight(&self, samples: &Samples) -> Preflight {
-        let deadline = self.client.deadline().min(clock::now() + DURATION_MAX);
         let mut instance_tests = Vec::new();
         for (&right, instances) in samples {
             // This permission does not concern instances, and is always tested below.
@@ -46,14 +46,14 @@ impl Nova {
                 continue;
             }
             instance_tests.push(async move {
-                let access = self.test_on_samples(right, instances, deadline).await;
+                let access = self.test_on_samples(right, instances).await;
                 (right, access)
             });
         }
         let (mut rights, services, groups) = join3(
             join_all(instance_tests),
-            self.test_services(deadline),
-            self.list_server_groups(deadline),
+            self.test_services(),
+            self.list_server_groups(),
         )
         .await;
         rights.push((Right::Services, services));
@@ -64,80 +64,78 @@ impl Nova {
     }
 
     /// Tests a permission on one sample instance after another, until a result is conclusive.
-    async fn test_on_samples(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
+    async fn test_on_samples(&self, right: Right, samples: &[Sample]) -> Access {
         // If the login fails here, the tests below report that.
-        let own_project = self.client.project(deadline).await.unwrap_or_default();
+        let own_project = self.client.project().await.unwrap_or_default();
         let own_project_id = own_project.as_ref().map(|project| project.id.as_str());
 
+        let started_at = clock::now();
         let mut results = Vec::new();
         for sample in prefer_other_projects(samples, own_project_id) {
-            let access = self.test_on_sample(right, sample, deadline).await;
+            let access = self.test_on_sample(right, sample).await;
             if is_conclusive(right, &access) {
                 return access;
             }
             results.push(access);
+            if clock::now() - started_at > SAMPLING_TIME_MAX {
+                break;
+            }
         }
         most_informative(results)
     }
 
     /// Tests one permission on one sample instance.
-    async fn test_on_sample(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
+    async fn test_on_sample(&self, right: Right, sample: &Sample) -> Access {
         let instance = sample.instance.as_str();
         match right {
-            Right::Services => self.test_services(deadline).await,
+            Right::Services => self.test_services().await,
             Right::CleanUp => self
-                .test_cleanup(instance, deadline)
+                .test_cleanup(instance)
                 .await
                 .unwrap_or_else(access_from_error),
-            Right::Evacuate => self.test_evacuate(instance, deadline).await,
-            Right::Migrate => self.test_migrate(instance, deadline).await,
-            Right::Start => self.test_start(instance, deadline).await,
-            Right::Actions => self.test_action_history(instance, deadline).await,
-            Right::Ports => self.test_ports(instance, deadline).await,
-            Right::Volumes => self.test_volume(sample, deadline).await,
-            Right::Images => self.test_image(sample, deadline).await,
+            Right::Evacuate => self.test_evacuate(instance).await,
+            Right::Migrate => self.test_migrate(instance).await,
+            Right::Start => self.test_start(instance).await,
+            Right::Actions => self.test_action_history(instance).await,
+            Right::Ports => self.test_ports(instance).await,
+            Right::Volumes => self.test_volume(sample).await,
+            Right::Images => self.test_image(sample).await,
             Right::Keys => self
-                .test_keys(&sample.volumes, deadline)
+                .test_keys(&sample.volumes)
                 .await
                 .unwrap_or_else(unverified),
         }
     }
 
     /// Requests a forced evacuation without a target host. Nova always rejects that, whatever the instance's state.
-    async fn test_evacuate(&self, instance: &str, deadline: Instant) -> Access {
+    async fn test_evacuate(&self, instance: &str) -> Access {
         let body = json!({"evacuate": {"force": true}});
-        self.test_action(instance, &body, StatusCode::BAD_REQUEST, deadline)
+        self.test_action(instance, &body, StatusCode::BAD_REQUEST)
             .await
     }
 
     /// Requests a forced live migration without a target host, which Nova always rejects too.
-    async fn test_migrate(&self, instance: &str, deadline: Instant) -> Access {
+    async fn test_migrate(&self, instance: &str) -> Access {
         let options = json!({"host": null, "block_migration": "auto", "force": true});
         let body = json!({"os-migrateLive": options});
-        self.test_action(instance, &body, StatusCode::BAD_REQUEST, deadline)
+        self.test_action(instance, &body, StatusCode::BAD_REQUEST)
             .await
     }
 
     /// Sends an instance action that Nova rejects with the status `expected` if the user is authorized.
-    async fn test_action(
-        &self,
-        instance: &str,
-        body: &Value,
-        expected: StatusCode,
-        deadline: Instant,
-    ) -> Access {
+    async fn test_action(&self, instance: &str, body: &Value, expected: StatusCode) -> Access {
         let path = ["servers", instance, "action"];
         let call = Call::with_body(Method::POST, &path, body);
-        expect_rejection(self.client.call(&call, deadline).await, expected)
+        expect_rejection(self.client.call(&call).await, expected)
     }
 
-    async fn test_start(&self, instance: &str, deadline: Instant) -> Access {
+    async fn test_start(&self, instance: &str) -> Access {
         // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected only if
         // the instance is active.
-        match self.read_server(instance, deadline).await {
+        match self.read_server(instance).await {
             Ok(Some(server)) if server.vm_state == "active" && server.task_state.is_none() => {
                 let body = json!({"os-start": null});
-                self.test_action(instance, &body, StatusCode::CONFLICT, deadline)
+                self.test_action(instance, &body, StatusCode::CONFLICT)
                     .await
             }
             Ok(_) => Access::Unverified("the instance is no longer active".to_owned()),
@@ -146,53 +144,49 @@ impl Nova {
     }
 
     /// Updates a service that does not exist. Nova answers 404 only if the user is authorized.
-    async fn test_services(&self, deadline: Instant) -> Access {
+    async fn test_services(&self) -> Access {
         let path = ["os-services", NO_SERVICE];
         let body = json!({"forced_down": false});
         let call = Call::with_body(Method::PUT, &path, &body);
-        expect_rejection(
-            self.client.call(&call, deadline).await,
-            StatusCode::NOT_FOUND,
-        )
+        expect_rejection(self.client.call(&call).await, StatusCode::NOT_FOUND)
     }
 
-    async fn test_action_history(&self, instance: &str, deadline: Instant) -> Access {
+    async fn test_action_history(&self, instance: &str) -> Access {
         let path = ["servers", instance, "os-instance-actions"];
-        match self.client.call(&Call::get(&path, &[]), deadline).await {
+        match self.client.call(&Call::get(&path, &[("limit", "1")])).await {
             Ok(_) => Access::Granted,
             Err(error) => access_from_error(error),
         }
     }
 
     /// Lists the ports of an instance that has some. If the list is empty, Neutron has hidden them.
-    async fn test_ports(&self, instance: &str, deadline: Instant) -> Access {
+    async fn test_ports(&self, instance: &str) -> Access {
         let path = ["servers", instance, "os-interface"];
-        match self.client.call(&Call::get(&path, &[]), deadline).await {
+        match self.client.call(&Call::get(&path, &[])).await {
             Ok(body) if body.pointer("/interfaceAttachments/0").is_some() => Access::Granted,
             Ok(_) => Access::Denied(format!("Neutron hides the ports of instance {instance}")),
             Err(error) => unverified(error),
         }
     }
 
-    async fn test_volume(&self, sample: &Sample, deadline: Instant) -> Access {
+    async fn test_volume(&self, sample: &Sample) -> Access {
         let volume = sample.volumes.first().map_or("", String::as_str);
         let denial = format!("Cinder hides volume {volume}");
-        self.test_proxy(["os-volumes", volume], denial, deadline)
-            .await
+        self.test_proxy(["os-volumes", volume], denial).await
     }
 
-    async fn test_image(&self, sample: &Sample, deadline: Instant) -> Access {
+    async fn test_image(&self, sample: &Sample) -> Access {
         let image = sample.image.as_deref().unwrap_or_default();
         let denial = format!("Glance hides image {image}");
-        self.test_proxy(["images", image], denial, deadline).await
+        self.test_proxy(["images", image], denial).await
     }
 
     /// Reads a volume or an image through Nova's proxy API. If Nova does not find it, the permission is denied with the
     /// message `denial`.
-    async fn test_proxy(&self, path: [&str; 2], denial: String, deadline: Instant) -> Access {
+    async fn test_proxy(&self, path: [&str; 2], denial: String) -> Access {
         let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
-        match self.client.call(&call, deadline).await {
-            Ok(_) => Access::Granted,
+        match self.client.call(&call).await {
+            Ok(_) | Err(Error::TooLarge { .. }) => Access::Granted,
             Err(error) if is_not_found(&error) => Access::Denied(denial),
             Err(error) => unverified(error),
         }
@@ -200,15 +194,15 @@ impl Nova {
 
     /// Tests access to the volumes' encryption keys. Nova has no proxy API for keys, so Cinder and Barbican are queried
     /// directly.
-    async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
-        let cinder = self.new_cinder_client(deadline).await?;
+    async fn test_keys(&self, volumes: &[String]) -> Result<Access, Error> {
+        let cinder = self.new_cinder_client().await?;
         let barbican = self.client.for_service("key-manager", "v1");
         let mut has_tested_key = false;
         for volume in volumes {
             let path = ["volumes", volume, "encryption"];
-            let encryption = cinder.call(&Call::get(&path, &[]), deadline).await?;
+            let encryption = cinder.call(&Call::get(&path, &[])).await?;
             if let Some(key) = encryption.get("encryption_key_id").and_then(Value::as_str) {
-                let access = test_key(&barbican, key, deadline).await;
+                let access = test_key(&barbican, key).await;
                 if access != Access::Granted {
                     return Ok(access);
                 }
@@ -223,22 +217,15 @@ impl Nova {
     }
 
     /// Returns the server group of each instance that is in one, by instance ID.
-    async fn list_server_groups(
-        &self,
-        deadline: Instant,
-    ) -> Result<BTreeMap<String, Group>, Failure> {
+    async fn list_server_groups(&self) -> Result<BTreeMap<String, Group>, Failure> {
         let mut groups = BTreeMap::new();
         let mut count = 0;
         // Nova paginates this listing by offset and does not indicate the last page, so read until a page is empty.
-        loop {
+        for _ in 0..PAGES_MAX {
             let offset = count.to_string();
             let query = [("all_projects", "1"), ("offset", &offset)];
             let call = Call::get(&["os-server-groups"], &query);
-            let page = self
-                .client
-                .call(&call, deadline)
-                .await
-                .map_err(request_failure)?;
+            let page = self.client.call(&call).await.map_err(request_failure)?;
             let items = records::items(&page, "server_groups")?;
             if items.is_empty() {
                 return Ok(groups);
@@ -248,6 +235,7 @@ impl Nova {
                 groups.extend(records::parse_group_members(item)?);
             }
         }
+        Err(endless("server_groups").into())
     }
 }
 
@@ -287,11 +275,11 @@ fn prefer_other_projects<'a>(samples: &'a [Sample], own_project: Option<&str>) -
 
 /// Tests access to one key by requesting its payload as JSON. Barbican authorizes the request and then rejects the
 /// format, so the key is never transferred.
-async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
+async fn test_key(barbican: &Client, key: &str) -> Access {
     let metadata = ["secrets", key];
     let payload = ["secrets", key, "payload"];
-    let result = match barbican.call(&Call::get(&metadata, &[]), deadline).await {
-        Ok(_) => barbican.call(&Call::get(&payload, &[]), deadline).await,
+    let result = match barbican.call(&Call::get(&metadata, &[])).await {
+        Ok(_) => barbican.call(&Call::get(&payload, &[])).await,
         // The key's owner may have deleted it.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return unverified(error),
         Err(error) => Err(error),

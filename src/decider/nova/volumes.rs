@@ -7,7 +7,6 @@
 //! has completed it.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use futures_util::future::try_join_all;
 use ha_decider_core::{Attachment, AttachmentState, ConnectionQuery, Connections, Failure};
@@ -16,10 +15,11 @@ use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::compute::{Nova, PAGES_MAX, checked_uuid};
+use super::compute::{Nova, checked_uuid};
 use super::direct::{CallError, DirectClient};
 use super::failure::{is_not_found, request_failure};
-use super::records::{RecordError, items, next_marker, string_field};
+use super::listing::Listing;
+use super::records::{RecordError, Reference, items, string_field};
 use super::rights::PROXY_MICROVERSION;
 
 /// The microversion of Xena, the first release that names the attachment that Nova uses.
@@ -45,54 +45,27 @@ struct VolumeAttachments {
 const STUCK_STATUSES: [&str; 4] = ["detaching", "maintenance", "error", "error_extending"];
 
 impl Nova {
-    /// Lists the volumes of all projects that have one of the [`STUCK_STATUSES`], up to one page for each.
-    pub(super) async fn stuck_volumes(&self) -> Result<Statuses, CallError> {
-        let cinder = self.cinder(self.client.deadline()).await?;
+    /// Lists the volumes of all projects that have one of the [`STUCK_STATUSES`].
+    pub(super) async fn stuck_volumes(&self) -> Result<Statuses, Failure> {
+        let cinder = self.cinder().await.map_err(request_failure)?;
+        let listing = Listing::new(&["volumes"], "volumes");
         let mut statuses = Statuses::new();
         for status in STUCK_STATUSES {
-            for id in self.list_volumes(cinder, status).await? {
-                statuses.insert(id, status.to_owned());
-            }
+            let query = [("all_tenants", "1"), ("status", status)];
+            let convert = |volume: Reference| Ok((volume.id, status.to_owned()));
+            statuses.extend(listing.read(&cinder.client, &query, convert).await?);
         }
         Ok(statuses)
-    }
-
-    /// Lists the IDs of all projects' volumes that have this status.
-    async fn list_volumes(
-        &self,
-        cinder: &DirectClient,
-        status: &str,
-    ) -> Result<Vec<String>, CallError> {
-        let mut ids = Vec::new();
-        let mut marker: Option<String> = None;
-        for _ in 0..PAGES_MAX {
-            let mut query = vec![("all_tenants", "1"), ("status", status)];
-            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
-            let call = Call::get(&["volumes"], &query);
-            let page = cinder.read(&call, self.client.deadline()).await?;
-            for volume in items(&page, "volumes")? {
-                ids.extend(string_field(volume, "id").map(str::to_owned));
-            }
-            marker = next_marker(&page, "volumes")?;
-            if marker.is_none() {
-                return Ok(ids);
-            }
-        }
-        Err(RecordError::Malformed("listing", format!("volumes exceed {PAGES_MAX} pages")).into())
     }
 
     /// Reads the attachments that Nova uses, and the status of the volumes.
     pub(super) async fn read_volumes(
         &self,
         query: &ConnectionQuery,
-        deadline: Instant,
     ) -> Result<(Vec<Attachment>, Statuses), CallError> {
-        let cinder = self.cinder(deadline).await?;
-        let reads = query
-            .volumes
-            .iter()
-            .map(|id| read_volume(cinder, id, deadline));
-        let listing = self.list_attachments(cinder, &query.instance, deadline);
+        let cinder = self.cinder().await?;
+        let reads = query.volumes.iter().map(|id| read_volume(cinder, id));
+        let listing = self.list_attachments(cinder, &query.instance);
         let (volume_records, attachments_by_volume) =
             tokio::try_join!(try_join_all(reads), listing)?;
 
@@ -112,13 +85,12 @@ impl Nova {
     pub(super) async fn statuses_through_nova(
         &self,
         volumes: &[String],
-        deadline: Instant,
     ) -> Result<Statuses, Failure> {
         let mut statuses = Statuses::new();
         for id in volumes {
             let path = ["os-volumes", checked_uuid(id)?];
             let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
-            let status = match self.client.call(&call, deadline).await {
+            let status = match self.client.call(&call).await {
                 Ok(record) => volume_status(&record)?,
                 // An attach that has timed out can leave Nova listing a volume that its owner is free to delete.
                 Err(error) if is_not_found(&error) => Connections::MISSING_VOLUME.to_owned(),
@@ -131,21 +103,17 @@ impl Nova {
 
     /// Deletes the attachments that Nova does not use, and completes those that it does. The instance's guest must not
     /// be running.
-    pub(super) async fn repair_attachments(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
-        if !self.has_volumes(instance, deadline).await? {
+    pub(super) async fn repair_attachments(&self, instance: &str) -> Result<(), CallError> {
+        if !self.has_volumes(instance).await? {
             return Ok(());
         }
-        let cinder = self.cinder(deadline).await?;
-        let volumes = self.list_attachments(cinder, instance, deadline).await?;
+        let cinder = self.cinder().await?;
+        let volumes = self.list_attachments(cinder, instance).await?;
 
         // A rebuild reserves a new attachment and deletes the old one before Nova names the new one. Without that
         // reservation, the volume would become `available`. The task may also be one that a dead host has left, so the
         // rest of the clean-up goes on: a reservation never obstructs an evacuation.
-        let server = self.read_server(instance, deadline).await?;
+        let server = self.read_server(instance).await?;
         let is_rebuilding = server.is_some_and(|server| server.is_rebuilding());
         for volume in volumes {
             let mut ids = volume.unused_ids();
@@ -153,12 +121,12 @@ impl Nova {
                 ids.retain(|id| !volume.is_reserved(id));
             }
             for id in ids {
-                delete_attachment(cinder, id, deadline).await?;
+                delete_attachment(cinder, id).await?;
             }
             // While the volume is `attaching`, Cinder refuses the new attachment that the next evacuation needs.
             // Completing the current attachment ends that state.
             if volume.used_status() == Some("attaching") {
-                complete_attachment(cinder, &volume.used_id, deadline).await?;
+                complete_attachment(cinder, &volume.used_id).await?;
             }
         }
         Ok(())
@@ -166,46 +134,38 @@ impl Nova {
 
     /// Deletes the unused attachments that are only `reserved`. This is harmless for a running guest, which may be
     /// doing I/O through any connected attachment, even one that Nova does not list.
-    pub(super) async fn remove_unused_reservations(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<(), CallError> {
-        if !self.has_volumes(instance, deadline).await? {
+    pub(super) async fn remove_unused_reservations(&self, instance: &str) -> Result<(), CallError> {
+        if !self.has_volumes(instance).await? {
             return Ok(());
         }
-        let cinder = self.cinder(deadline).await?;
-        let volumes = self.list_attachments(cinder, instance, deadline).await?;
+        let cinder = self.cinder().await?;
+        let volumes = self.list_attachments(cinder, instance).await?;
 
         // If the instance has a task, its owner may just have begun a migration. That migration's new attachments
         // would look unused, so nothing is deleted.
-        let server = self.read_server(instance, deadline).await?;
+        let server = self.read_server(instance).await?;
         let is_idle = server.is_some_and(|server| server.task_state.is_none());
         if !is_idle {
             return Ok(());
         }
         for volume in volumes {
             for id in volume.unused_reservation_ids() {
-                delete_attachment(cinder, id, deadline).await?;
+                delete_attachment(cinder, id).await?;
             }
         }
         Ok(())
     }
 
-    async fn has_volumes(&self, instance: &str, deadline: Instant) -> Result<bool, CallError> {
-        let listing = self.read_nova_attachments(instance, deadline).await?;
+    async fn has_volumes(&self, instance: &str) -> Result<bool, CallError> {
+        let listing = self.read_nova_attachments(instance).await?;
         Ok(!items(&listing, "volumeAttachments")?.is_empty())
     }
 
     /// Reads Nova's list of the instance's volumes, each with the ID of the attachment that Nova uses.
-    pub(super) async fn read_nova_attachments(
-        &self,
-        instance: &str,
-        deadline: Instant,
-    ) -> Result<Value, Error> {
+    pub(super) async fn read_nova_attachments(&self, instance: &str) -> Result<Value, Error> {
         let path = ["servers", instance, "os-volume_attachments"];
         let call = Call::get(&path, &[]).at(ATTACHMENT_ID_MICROVERSION);
-        self.client.call(&call, deadline).await
+        self.client.call(&call).await
     }
 
     /// Lists all attachments of each of the instance's volumes. It uses Cinder's list of attachments, because a
@@ -217,15 +177,14 @@ impl Nova {
         &self,
         cinder: &DirectClient,
         instance: &str,
-        deadline: Instant,
     ) -> Result<Vec<VolumeAttachments>, CallError> {
         let query = [
             ("all_tenants", "1"),
             ("instance_id", checked_uuid(instance)?),
         ];
         let call = Call::get(&["attachments"], &query).at(ATTACHMENTS_MICROVERSION);
-        let cinder_listing = cinder.read(&call, deadline).await?;
-        let nova_listing = self.read_nova_attachments(instance, deadline).await?;
+        let cinder_listing = cinder.read(&call).await?;
+        let nova_listing = self.read_nova_attachments(instance).await?;
 
         let cinder_records = items(&cinder_listing, "attachments")?;
         let nova_records = items(&nova_listing, "volumeAttachments")?;
@@ -327,36 +286,22 @@ impl VolumeAttachments {
     }
 }
 
-async fn read_volume(
-    cinder: &DirectClient,
-    volume: &str,
-    deadline: Instant,
-) -> Result<Value, CallError> {
+async fn read_volume(cinder: &DirectClient, volume: &str) -> Result<Value, CallError> {
     let path = ["volumes", checked_uuid(volume)?];
-    cinder.read(&Call::get(&path, &[]), deadline).await
+    cinder.read(&Call::get(&path, &[])).await
 }
 
-async fn delete_attachment(
-    cinder: &DirectClient,
-    id: &str,
-    deadline: Instant,
-) -> Result<(), CallError> {
+async fn delete_attachment(cinder: &DirectClient, id: &str) -> Result<(), CallError> {
     let path = ["attachments", checked_uuid(id)?];
-    cinder
-        .delete(&path, Some(ATTACHMENTS_MICROVERSION), deadline)
-        .await?;
+    cinder.delete(&path, Some(ATTACHMENTS_MICROVERSION)).await?;
     Ok(())
 }
 
-async fn complete_attachment(
-    cinder: &DirectClient,
-    id: &str,
-    deadline: Instant,
-) -> Result<(), CallError> {
+async fn complete_attachment(cinder: &DirectClient, id: &str) -> Result<(), CallError> {
     let path = ["attachments", checked_uuid(id)?, "action"];
     let body = json!({"os-complete": null});
     let call = Call::with_body(Method::POST, &path, &body).at(ATTACHMENTS_MICROVERSION);
-    cinder.change(&call, deadline).await?;
+    cinder.change(&call).await?;
     Ok(())
 }
 

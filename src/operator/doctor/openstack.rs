@@ -57,7 +57,7 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
 /// Probes Nova and the services behind it in parallel. Returns a finding for each failure, and one that lists the
 /// services that answered.
 async fn check_services(nova: &Client) -> Vec<Finding> {
-    let catalog = match nova.service_types(nova.deadline()).await {
+    let catalog = match nova.service_types().await {
         Ok(catalog) => catalog,
         Err(error) => {
             let why =
@@ -132,7 +132,7 @@ async fn probe_service(
     name: &'static str,
     unavailable: Code,
 ) -> Answer {
-    let Err(error) = client.call_raw(call, client.deadline()).await else {
+    let Err(error) = client.call_raw(call).await else {
         return Ok(name);
     };
     let has_answered = error

@@ -133,7 +133,7 @@ impl<'a> AdminSession<'a> {
 
     /// The service types in Keystone's catalog.
     pub(super) async fn service_types(&self) -> Result<BTreeSet<String>, Error> {
-        Ok(self.client.service_types(self.client.deadline()).await?)
+        Ok(self.client.service_types().await?)
     }
 
     /// Reads the account without changing anything.
@@ -280,7 +280,7 @@ impl<'a> AdminSession<'a> {
         key: &str,
     ) -> Result<T, Error> {
         let call = Call::get(path, query);
-        parse_field(self.client.call(&call, self.client.deadline()).await?, key)
+        parse_field(self.client.call(&call).await?, key)
     }
 
     /// Returns the first record that matches `query` in a collection such as `users`.
@@ -354,7 +354,7 @@ async fn send_request(
         body,
         ..Call::get(path, &[])
     };
-    Ok(client.call(&call, client.deadline()).await?)
+    Ok(client.call(&call).await?)
 }
 
 /// Deserializes the field `key` of a response. The error does not quote the response, which may hold a secret.

@@ -7,6 +7,7 @@ mod queued;
 mod quick {
     mod clouds;
     pub(super) mod faults;
+    mod listings;
 }
 
 mod slow {

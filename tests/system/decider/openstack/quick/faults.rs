@@ -157,12 +157,12 @@ async fn listings_are_bounded_and_must_be_complete() {
     let elsewhere = HttpServer::start(None, |_| status(200));
     let next = json!([{"rel": "next", "href": format!("{}/?marker=m", elsewhere.url)}]);
     let (endless, server) = inventory(json!({"servers": [], "servers_links": next})).await;
-    assert_fails(endless, Unknown, "exceed 200 pages");
+    assert_fails(endless, Unknown, "the pages of servers do not end");
     let later_pages = server.requests("host=a%26b+c&limit=100&marker=m ");
-    assert_eq!((later_pages.len(), elsewhere.requests("").len()), (199, 0));
+    assert_eq!((later_pages.len(), elsewhere.requests("").len()), (1, 0));
 
     let (huge, _) = inventory(json!("x".repeat(16 << 20))).await;
-    assert_fails(huge, Unknown, "exceeds 16 MiB");
+    assert_fails(huge, Unknown, "is too large");
     let (other, _) = inventory(json!({"versions": []})).await;
     assert_fails(other, Unknown, "no list \"servers\"");
 }
