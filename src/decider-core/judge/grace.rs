@@ -66,10 +66,16 @@ impl Period {
         if case.seems_to_boot(verdict) {
             length = length.max(BOOT_TIME);
         }
-        let elapsed = elapsed_in_long_period(case, verdict, failure_age);
+        let mut remaining = usual.remaining;
+        if case.approver().is_some() {
+            notes.push("cut short by the approval".to_owned());
+        } else {
+            let elapsed = elapsed_in_long_period(case, verdict, failure_age);
+            remaining = remaining.max(length.saturating_sub(elapsed));
+        }
         Period {
             length,
-            remaining: length.saturating_sub(elapsed).max(usual.remaining),
+            remaining,
             notes,
         }
     }
@@ -173,12 +179,8 @@ fn restart_by_other_host(case: &Case, verdict: Verdict) -> Option<UtcTime> {
 
 /// Returns why the host gets the long grace period; None if the usual one applies.
 ///
-/// The reasons are signs that the host has not failed alone, or is about to come back. An approved fence never waits
-/// for the long period.
+/// The reasons are signs that the host has not failed alone, or is about to come back.
 fn reason_for_long_period(case: &Case, verdict: Verdict) -> Option<String> {
-    if case.approver().is_some() {
-        return None;
-    }
     if let Some((domain, count)) = &case.peers.worst_domain
         && *count >= 2
     {
