@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use ha_support::printer::{Printer, TableOptions, Tone, tie_code};
+use ha_support::printer::{Printer, TableOptions, Tone};
 
 use super::Check;
 use super::finding::{CheckResult, Finding};
@@ -74,8 +74,7 @@ fn render_group(printer: &mut Printer, group: &[&Finding], area_width: usize) {
         let text = observation_with_subject(finding, &area) + &code_suffix;
         printer.paragraph(&prefix, &text, None);
         if let Some(advice) = &finding.advice {
-            // `tie_code` keeps a command in backticks from being wrapped.
-            printer.paragraph(&advice_prefix, &tie_code(advice), None);
+            printer.paragraph(&advice_prefix, advice, None);
         }
     }
     if group.len() > LINES_MAX {
@@ -151,7 +150,7 @@ pub(super) fn render_steps_before_auto(steps: &[String], options: &TableOptions)
     };
     printer.paragraph("", heading, None);
     for (number, step) in (1..).zip(steps) {
-        printer.paragraph(&format!("{number:>2}. "), &tie_code(step), None);
+        printer.paragraph(&format!("{number:>2}. "), step, None);
     }
     printer.text
 }

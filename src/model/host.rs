@@ -29,7 +29,9 @@ fn is_well_formed(name: &str) -> bool {
     let is_trimmed = name.trim() == name;
     // A slash separates the host from the rest of a resource ID.
     let has_slash = name.contains('/');
-    has_valid_length && is_printable_ascii && is_trimmed && !has_slash
+    // In a message, backticks enclose a command.
+    let has_backtick = name.contains('`');
+    has_valid_length && is_printable_ascii && is_trimmed && !has_slash && !has_backtick
 }
 
 /// Whether a reporting host's name can be that of a real host. `compute-ha send-sample` reports under a name that

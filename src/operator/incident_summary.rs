@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use ha_decider_core::{Ending, Incident, InstanceState, Phase};
+use ha_model::Operand;
 use ha_status::i18n::{Language, tr};
 use ha_status::open_incidents::OpenIncident;
 use ha_status::{FleetView, Problem};
@@ -53,7 +54,7 @@ fn summarize_incident(
         title = title(language, incident),
         situation = situation(language, incident),
         id = incident.id.to_string(),
-        host = &host
+        host = Operand(&incident.host).to_string()
     );
     // The phases are ordered as a failover passes through them, so this covers everything from the failure until the
     // evacuation is complete.

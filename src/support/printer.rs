@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::text::{columns, wrap};
+use crate::text::{NO_BREAK_SPACE, columns, wrap};
 
 /// Options for terminal output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,32 +16,12 @@ pub struct TableOptions {
 /// Minimum output width, in columns.
 const WIDTH_MIN: usize = 60;
 
-/// Prevents a line break during wrapping. It is replaced by a normal space in the output.
-const NO_BREAK_SPACE: &str = "\u{a0}";
-
 /// The severity that a colour indicates. The values are ANSI colour codes.
 #[derive(Debug, Clone, Copy)]
 pub enum Tone {
     Good = 32,
     Doubtful = 33,
     Bad = 31,
-}
-
-/// Makes each span in backticks unbreakable, so that a command stays on one line and can be copied.
-pub fn tie_code(text: &str) -> String {
-    let mut output = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after_opening)) = rest.split_once('`')
-        && let Some((code, after_closing)) = after_opening.split_once('`')
-    {
-        output.push_str(before);
-        output.push('`');
-        output.push_str(&unbreakable(code));
-        output.push('`');
-        rest = after_closing;
-    }
-    output.push_str(rest);
-    output
 }
 
 /// A builder for wrapped, coloured terminal output.

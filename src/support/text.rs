@@ -13,21 +13,28 @@ use textwrap::{WordSeparator, WordSplitter};
 /// truncated with an ellipsis.
 pub(super) const TEXT_CHARS_MAX: usize = 256;
 
+/// Prevents a line break during wrapping. It is replaced by a normal space in the output.
+pub const NO_BREAK_SPACE: &str = "\u{a0}";
+
 /// Maximum displayed age, in days (about 27 years). Longer ages are capped so that they fit their column.
 const AGE_DAYS_MAX: f64 = 9999.0;
 
 /// Sanitises untrusted text for display and truncates it to `TEXT_CHARS_MAX`. Control characters, bidirectional
 /// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
+///
+/// A backtick becomes an apostrophe, because in a message it would begin a command.
 pub fn printable(text: &str) -> String {
     let fits = text.chars().nth(TEXT_CHARS_MAX).is_none();
-    if fits {
-        return sanitize(text);
-    }
-    let start: String = text.chars().take(TEXT_CHARS_MAX - 1).collect();
-    sanitize(&start) + "…"
+    let shown = if fits {
+        sanitize(text)
+    } else {
+        let start: String = text.chars().take(TEXT_CHARS_MAX - 1).collect();
+        sanitize(&start) + "…"
+    };
+    shown.replace('`', "'")
 }
 
-/// Like [`printable`], without truncation.
+/// Like [`printable`], for a whole message: it keeps its length and its commands.
 pub fn sanitize(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
@@ -39,17 +46,46 @@ pub fn pad_right(text: &str, width: usize) -> String {
 
 /// Wraps text into lines of at most `width` columns. Breaks at spaces, and inside a word only if the word alone is too
 /// long. Returns at least one line.
+///
+/// A command in backticks is never broken, so that it can be copied. Its spaces become [`NO_BREAK_SPACE`].
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut tied = String::with_capacity(text.len());
+    for (prose, command) in split_commands(text) {
+        tied += prose;
+        if let Some(command) = command {
+            tied += &format!("`{}`", command.replace(' ', NO_BREAK_SPACE));
+        }
+    }
     let options = textwrap::Options::new(width)
         .word_separator(WordSeparator::AsciiSpace)
-        .word_splitter(WordSplitter::NoHyphenation);
-    let lines = textwrap::wrap(text, options);
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(!text.contains('`'));
+    let lines = textwrap::wrap(&tied, options);
     lines.into_iter().map(Cow::into_owned).collect()
+}
+
+/// Splits a message into pairs: some prose, and the command in backticks that follows it, if one does.
+pub fn split_commands(message: &str) -> Vec<(&str, Option<&str>)> {
+    let mut parts = Vec::new();
+    let mut rest = message;
+    while let Some((prose, after_opening)) = rest.split_once('`')
+        && let Some((command, after_closing)) = after_opening.split_once('`')
+    {
+        parts.push((prose, Some(command)));
+        rest = after_closing;
+    }
+    parts.push((rest, None));
+    parts
 }
 
 /// Serializes a value as pretty-printed JSON, with unprintable characters escaped.
 pub fn json(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
-    Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
+    let json = serde_json::to_string_pretty(value)? + "\n";
+    // The serializer has escaped all of ASCII's control characters but DEL.
+    if json.is_ascii() && !json.contains('\x7f') {
+        return Ok(json);
+    }
+    Ok(escaped(&json))
 }
 
 /// Escapes the unprintable characters in JSON text. Newlines are kept, because they are the only unprintable characters
@@ -198,6 +234,7 @@ mod tests {
             ["10\u{a0}s", "ago"],
             "tied by a no-break space"
         );
+        assert_eq!(wrap("run `a b-c` now", 3), ["run", "`a\u{a0}b-c`", "now"]);
         assert_eq!(wrap("", 5), [""]);
         assert_eq!(wrap("東", 1), ["東"], "a wide character is kept");
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::Name;
+
 use super::inspection::INSPECTION_INTERVAL;
 use crate::memory::state::State;
 use crate::memory::watch::{DownGuest, Trouble};
@@ -196,7 +198,7 @@ fn escalate(
         message: format!(
             "{}: {state} ({}: {why}); remove the cause, and start a guest yourself only if no other host runs it",
             name_list(&names),
-            example.name
+            Name(&example.name)
         ),
         cause: None,
     };

@@ -15,6 +15,8 @@
 //! `note_wait` records why nothing happens yet, and `raise_need` asks an operator for help. Both last for that step
 //! only.
 
+use ha_model::Operand;
+
 use super::migrating::Occupancy;
 use super::{degradation, drain_plan, migrating};
 use crate::host::{observing, wanted};
@@ -248,14 +250,14 @@ fn advance_draining(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain)
     if occupancy == Occupancy::Empty && turn.case.host.is_in_maintenance() {
         drain.drained_at = Some(turn.timer.now);
         let why = format!(
-            "no guest runs on the host, which stays in maintenance until `compute-ha recover {}`",
-            incident.id
+            "no guest runs on the host, which stays in maintenance until `compute-ha drain --end {}`",
+            Operand(&incident.host)
         );
         turn.enter_phase(incident, Phase::Drained, &why);
     } else if drain.is_empty && is_overdue {
         let message = format!(
-            "the host is empty, but its maintenance was not started; run `compute-ha maintenance {} --until 2h --reason drained`",
-            incident.host
+            "the host is empty, but its maintenance was not started; run `compute-ha maintenance --until 2h --reason drained {}`",
+            Operand(&incident.host)
         );
         turn.raise_need(NeedCode::DrainStalled, message);
     }

@@ -18,6 +18,8 @@
 
 use std::time::Duration;
 
+use ha_model::{Name, Operand};
+
 use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
@@ -153,7 +155,8 @@ fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
 }
 
 fn describe_halt(server: &Server, host: &str) -> String {
-    let Server { id, name, .. } = server;
+    let id = &server.id;
+    let name = Name(&server.name);
     let cause = match &server.fault {
         Some(fault) => format!(" ({fault})"),
         None => String::new(),
@@ -161,7 +164,8 @@ fn describe_halt(server: &Server, host: &str) -> String {
     format!(
         "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` \
          and nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state \
-         active {id}`; once the cause is fixed, run `compute-ha drain {host}`"
+         active {id}`; once the cause is fixed, run `compute-ha drain {}`",
+        Operand(host)
     )
 }
 
@@ -532,7 +536,11 @@ fn describe_stall(reads: &Reads, remaining: &[&Instance]) -> String {
         .iter()
         .find(|instance| !instance.detail.is_empty())
     {
-        Some(first) => format!("{names}: not migrated ({}: {})", first.name, first.detail),
+        Some(first) => format!(
+            "{names}: not migrated ({}: {})",
+            Name(&first.name),
+            first.detail
+        ),
         None => format!("{names}: not migrated"),
     }
 }

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeSet;
 
+use ha_model::Name;
+
 use crate::turn::Turn;
 use crate::{Action, Incident, Server};
 
@@ -45,7 +47,7 @@ pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         }
         // The survey no longer lists an instance that was evacuated long ago.
         let label = match incident.instances.get(id) {
-            Some(instance) => format!("{} ({id})", instance.name),
+            Some(instance) => format!("{} ({id})", Name(&instance.name)),
             None => resident.map_or(id.clone(), Server::label),
         };
         let what = format!("checking the allocation of {label} after its migration");

@@ -10,6 +10,7 @@
 //! reading or the repair that it has requested has been answered. Data is *hidden* if the decider lacks the permission
 //! to read it, and *unavailable* if the read has failed.
 
+use ha_model::Argument;
 use ha_model::is_same_host;
 
 use crate::memory::attempts::Attempt;
@@ -21,7 +22,7 @@ use crate::{
     Instance, InstanceState, Lookup, Migration, Phase, Port, Server, backoff,
 };
 
-/// Maximum number of instances in one read, which must end within `api_timeout`. The others follow in later ones.
+/// Maximum number of instances in one read, which requests them all at once. The others follow in later ones.
 const QUERIES_MAX: usize = 16;
 
 /// The statuses in which Cinder reserves the attachment for an evacuation.
@@ -693,7 +694,8 @@ impl Connections {
             let inactive_host = port.inactive_binding.as_ref();
             if inactive_host.is_some_and(|inactive| inactive.eq_ignore_ascii_case(host)) {
                 return Some(format!(
-                    "its port has an inactive binding to {host}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
+                    "its port has an inactive binding to {host}; with the role service, delete that binding, and run `openstack port set --host {} {id}`",
+                    Argument(host)
                 ));
             }
             let profile = if port.is_passthrough {
@@ -702,7 +704,8 @@ impl Connections {
                 ""
             };
             return Some(format!(
-                "its port is not bound to {host}; run `openstack port set --host {host} {id}`{profile}"
+                "its port is not bound to {host}; run `openstack port set --host {} {id}`{profile}",
+                Argument(host)
             ));
         }
         match (&self.ports, &self.attachments) {
@@ -753,7 +756,8 @@ impl Port {
         let host = self.host.as_ref()?;
         let other_host = self.inactive_binding.as_ref()?;
         Some(format!(
-            "a live migration has left its port a binding to {other_host}; with the role service, delete that binding, and run `openstack port set --host {host} {id}`"
+            "a live migration has left its port a binding to {other_host}; with the role service, delete that binding, and run `openstack port set --host {} {id}`",
+            Argument(host)
         ))
     }
 }

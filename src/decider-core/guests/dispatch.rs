@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use ha_model::Name;
 use ha_model::UtcTime;
 
 use super::connections::Preparation;
@@ -172,7 +173,7 @@ fn evacuate(
     };
     let is_sent = turn.send_effect(
         action,
-        format!("evacuating {} ({id}){to_target}", instance.name),
+        format!("evacuating {} ({id}){to_target}", Name(&instance.name)),
     );
     if !is_sent {
         return;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::Name;
 use ha_model::UtcTime;
 
 use super::instances::LOST_AFTER;
@@ -70,7 +71,7 @@ fn describe_need(code: NeedCode, instances: &[&Instance], incident: &Incident) -
     let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
     let first_cause = instances
         .iter()
-        .find_map(|instance| Some((&instance.name, cause_of(instance)?)));
+        .find_map(|instance| Some((Name(&instance.name), cause_of(instance)?)));
     if let Some((name, cause)) = first_cause {
         message += &format!(" ({name}: {cause})");
     }

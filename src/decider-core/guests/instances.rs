@@ -23,6 +23,7 @@
 
 use std::time::Duration;
 
+use ha_model::Name;
 use ha_model::UtcTime;
 
 use super::placement::Room;
@@ -179,7 +180,7 @@ impl Instance {
             return;
         };
         if why != self.detail {
-            let message = format!("{} ({id}) is blocked: {why}", self.name);
+            let message = format!("{} ({id}) is blocked: {why}", Name(&self.name));
             turn.journal(EventKind::Instance, message);
         }
         self.hold = Some(hold);
@@ -650,7 +651,7 @@ fn journal_state(turn: &mut Turn<'_>, id: &str, instance: &Instance, state: Stat
         (State::Planned, _) => format!("will be retried after: {detail}"),
         _ => format!("is {state}: {detail}"),
     };
-    let message = format!("{} ({id}) {description}", instance.name);
+    let message = format!("{} ({id}) {description}", Name(&instance.name));
     turn.journal(EventKind::Instance, message);
 }
 

@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use ha_model::Name;
+
 use super::connections::Check;
 use super::instances::Change;
 use super::progress::{NOT_CHECKED, Progress};
@@ -217,7 +219,7 @@ struct OverdueGuests<'a> {
 
 /// An overdue guest's name, and why it has not reached its goal.
 struct Problem<'a> {
-    name: &'a str,
+    name: Name<'a>,
     why: String,
 }
 
@@ -256,7 +258,7 @@ impl<'a> OverdueGuests<'a> {
         };
         if is_overdue {
             problems.push(Problem {
-                name: &server.name,
+                name: Name(&server.name),
                 why,
             });
         }
@@ -281,7 +283,7 @@ impl<'a> OverdueGuests<'a> {
 }
 
 fn list_names(problems: &[Problem<'_>]) -> String {
-    let names: Vec<&str> = problems.iter().map(|problem| problem.name).collect();
+    let names: Vec<&str> = problems.iter().map(|problem| problem.name.0).collect();
     name_list(&names)
 }
 

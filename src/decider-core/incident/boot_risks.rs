@@ -3,6 +3,8 @@
 //! [`update`] stores the answer in the incident. The automatic return, `recover`, the suggested commands, `coverage`
 //! and the blocklist all read it there. A risk ends on evidence, never because time has passed.
 
+use ha_model::Name;
+
 use super::{queued, shared_directory};
 use crate::fence::storage_fence;
 use crate::guests::{connections, guard, lost};
@@ -111,7 +113,7 @@ fn unfinished_evacuation(incident: &Incident, host_instances: HostInstances<'_>)
     }
     // Nova may have no record yet of an evacuation that has been requested.
     incident.instances.values().find_map(|instance| {
-        let name = &instance.name;
+        let name = Name(&instance.name);
         if instance.is_in_flight() {
             Some(format!("the evacuation of {name} is in progress"))
         } else if has_unanswered_evacuation(instance) {
@@ -140,7 +142,7 @@ fn copy(incident: &Incident, host_instances: HostInstances<'_>) -> Option<String
         let copy = host_instances.copies(&server.id).next()?;
         Some(format!(
             "{} could start here, but {}",
-            server.name,
+            Name(&server.name),
             guard::describe_copy(copy)
         ))
     })
@@ -156,14 +158,17 @@ fn possible_copy(
         let instance = incident.instances.get(&server.id);
         let why = guard::objection_to_boot(turn, incident, server, host_instances)
             .or_else(|| lost::describe_late_launch(turn, server, instance?, host_instances))?;
-        Some(format!("{} could start here, but {why}", server.name))
+        Some(format!(
+            "{} could start here, but {why}",
+            Name(&server.name)
+        ))
     })
 }
 
 fn guest_that_starts(incident: &Incident, host_instances: HostInstances<'_>) -> Option<String> {
     let guest = stray_domains(incident, host_instances).find(|guest| guest.starts_on_boot)?;
     let instance = incident.instances.get(&guest.instance);
-    let name = instance.map_or(&guest.instance, |instance| &instance.name);
+    let name = Name(instance.map_or(&guest.instance, |instance| &instance.name));
     Some(format!("it would start {name}, which has left it"))
 }
 
@@ -191,7 +196,7 @@ fn replaced_disk(incident: &Incident) -> Option<String> {
     let instance = instances.find(|instance| instance.may_have_left_a_disk())?;
     Some(format!(
         "{} is not known to have kept its disks, and the host would delete the originals",
-        instance.name
+        Name(&instance.name)
     ))
 }
 
@@ -213,6 +218,6 @@ fn moved_connections(
     })?;
     Some(format!(
         "a failed move may have left the volumes or ports of {} elsewhere, so it can only be evacuated",
-        instance.name
+        Name(&instance.name)
     ))
 }

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ha_model::Name;
 use ha_model::UtcTime;
 
 use crate::judge::gates;
@@ -254,7 +255,10 @@ fn check_disks(case: &Case, host_instances: HostInstances<'_>) -> CheckResult {
     for server in host_instances.residents() {
         let guest = host_instances.own_guest(&server.id);
         if let Some(why) = unfenced_instance(Some(server), guest, case.record.ceph()) {
-            return Err(format!("{} would not be released: {why}", server.name));
+            return Err(format!(
+                "{} would not be released: {why}",
+                Name(&server.name)
+            ));
         }
     }
     Ok("all are on the level's cluster".to_owned())
@@ -305,7 +309,7 @@ fn check_instances(
     check_all_are_chosen(host_instances, &chosen)?;
     for server in host_instances.residents() {
         if let Some(why) = host_instances.exclusion(server) {
-            return Err(format!("{} would stay down: {why}", server.name));
+            return Err(format!("{} would stay down: {why}", Name(&server.name)));
         }
     }
     match (chosen.len(), case.nova.targets) {

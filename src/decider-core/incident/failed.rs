@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ha_model::Operand;
 use ha_model::UtcTime;
 
 use super::power;
@@ -232,8 +233,9 @@ fn raise_gate_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Asses
     // One approval opens all of these gates, so they share one need.
     if !approvable.is_empty() {
         let message = format!(
-            "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
-            approvable.join("; ")
+            "fencing needs approval ({}); check `compute-ha explain {}`, then run `compute-ha approve {id}`",
+            approvable.join("; "),
+            Operand(host)
         );
         turn.raise_need(NeedCode::Approval, message);
     }
@@ -285,7 +287,8 @@ fn raise_need_for_remedy(
     match cause {
         Cause::OpenStackUnavailable if is_openstack_overdue => {
             let message = format!(
-                "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
+                "the host is not fenced while OpenStack is unavailable; `compute-ha explain {}` has the error",
+                Operand(host)
             );
             turn.raise_need(NeedCode::NovaRefuses, message);
         }

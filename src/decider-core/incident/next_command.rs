@@ -4,6 +4,8 @@
 //! Suggestions come from the needs and from the incident's phase. They depend only on codes and states, never on a
 //! need's message, because that can contain text from a tenant.
 
+use ha_model::Operand;
+
 use crate::{Cause, Incident, Instance, InstanceState, Need, NeedCode, Phase, RiskKind};
 
 /// A command that applies to an incident now. Suggestions are listed in the order of these variants.
@@ -35,8 +37,9 @@ pub enum NextCommand {
 }
 
 impl NextCommand {
-    /// Returns the command line. `host` must be quoted for a shell.
+    /// Returns the command line.
     pub fn line(self, incident: u64, host: &str) -> String {
+        let host = Operand(host);
         let arguments = match self {
             NextCommand::ApproveFence
             | NextCommand::ApproveDrain

@@ -3,6 +3,7 @@
 //! A command is handled in two parts. [`resolve_hosts`] finds the hosts that it concerns, and [`apply`] then runs while
 //! each of them is processed. Both return the text for the operator: an `Err` is a refusal.
 
+use ha_model::Name;
 use ha_model::{HostNames, Resolved, UtcTime};
 
 use super::{boot_risks, queued};
@@ -243,7 +244,9 @@ fn approve_retries(turn: &mut Turn<'_>, incident: &mut Incident) -> Result<Strin
         if let Some(copy) = host_instances.copies(id).next() {
             return Err(format!(
                 "{} last reported {} as {}; destroy that copy first",
-                copy.host, instance.name, copy.state
+                copy.host,
+                Name(&instance.name),
+                copy.state
             ));
         }
     }

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{Argument, Name};
+
 use crate::fence::queues;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, Departure, Incident, Instance, Phase, Queued, ROUTINE_INTERVAL, backoff, name_list,
+    Action, Departure, Incident, Instance, Phase, Queued, ROUTINE_INTERVAL, backoff, short_list,
 };
 
 /// Maximum number of instances in one search, which must end within `api_timeout`. The others follow in later ones.
@@ -26,16 +28,15 @@ impl Incident {
         for (id, departure) in &self.departures {
             if let Queued::Request(action) = &departure.queued {
                 let name = self.instances.get(id).map_or(id, |instance| &instance.name);
-                requests.push(format!("{action} of {name}"));
+                requests.push(format!("{action} of {}", Name(name)));
             }
         }
         if requests.is_empty() {
             return None;
         }
-        let requests: Vec<&str> = requests.iter().map(String::as_str).collect();
         Some(format!(
             "its queue may still hold the {}",
-            name_list(&requests)
+            short_list(&requests)
         ))
     }
 
@@ -177,7 +178,9 @@ pub(crate) fn deletion_advice(turn: &Turn<'_>) -> String {
         .service()
         .map_or(&turn.case.name, |service| &service.host);
     format!(
-        "run `rabbitmqctl delete_queue compute.{host}` in Nova's virtual host on its broker, and the same for `compute-alt.{host}` since Nova 2026.1"
+        "run `rabbitmqctl delete_queue {}` in Nova's virtual host on its broker, and the same for `{}` since Nova 2026.1",
+        Argument(&format!("compute.{host}")),
+        Argument(&format!("compute-alt.{host}"))
     )
 }
 

@@ -5,6 +5,8 @@
 //! answer is no, it deletes the directory. A host that has lost its mount, or has it under another path, answers no. One
 //! that does not answer is taken to see the file.
 
+use ha_model::Name;
+
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{Guest, Host, Incident, Instance, InstanceState, NeedCode};
@@ -72,7 +74,7 @@ fn find_hazard_for_guest(
         return None;
     }
 
-    let name = instance.map_or(id, |instance| &instance.name);
+    let name = &Name(instance.map_or(id, |instance| &instance.name)).to_string();
     let asked = hosts_to_be_asked(id, instance, host_instances);
     asked.into_iter().find_map(|destination| {
         // A host that does not answer is taken to see the file, so it is no hazard.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ha_model::Operand;
 use ha_model::UtcTime;
 
 use crate::drain::migrating;
@@ -48,7 +49,8 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident) {
 fn build_stall_need(incident: &Incident, code: NeedCode) -> Need {
     let message = format!(
         "the incident makes no progress; see `compute-ha incidents {}` and `compute-ha explain {}`",
-        incident.id, incident.host
+        incident.id,
+        Operand(&incident.host)
     );
     Need {
         code,
@@ -120,7 +122,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     if incident.has_need(NeedCode::NotFenced) || !is_fence_under_way(turn, incident, &assessment) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",
-            incident.host
+            Operand(&incident.host)
         );
         turn.raise_need(NeedCode::NotFenced, message);
     }

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ha_model::Name;
 use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
@@ -499,7 +500,7 @@ impl Server {
 
     /// Names the instance in the journal.
     pub(crate) fn label(&self) -> String {
-        format!("{} ({})", self.name, self.id)
+        format!("{} ({})", Name(&self.name), self.id)
     }
 
     pub fn is_rebuilding(&self) -> bool {

@@ -6,6 +6,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::Name;
 use ha_model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
 use ha_model::{Place, ReadingStatus, UtcTime, meters};
 use ha_support::text::printable;
@@ -220,7 +221,7 @@ pub(crate) fn describe_instances<'a>(
         .clone()
         .filter(|instance| instance.io_error)
         .count();
-    let labels = instances.map(|instance| instance.label().to_owned());
+    let labels = instances.map(|instance| Name(instance.label()).to_string());
     let names = language.short_list(labels, NAMED_MAX);
     if io_error_count == 0 {
         Some(tr!(language, "evidence-affected", names = names))

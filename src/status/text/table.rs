@@ -8,6 +8,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::Name;
 use ha_model::UnknownReason;
 use ha_support::printer::{Printer, TableOptions, Tone, unbreakable};
 use ha_support::text::{age, columns, counted, pad_right, wrap};
@@ -485,7 +486,10 @@ fn describe_affected_instance(instance: &DependentInstance) -> String {
 }
 
 fn format_name_and_uuid(name: Option<&str>, uuid: &str) -> String {
-    name.map_or_else(|| uuid.to_owned(), |name| format!("{name} ({uuid})"))
+    name.map_or_else(
+        || uuid.to_owned(),
+        |name| format!("{} ({uuid})", Name(name)),
+    )
 }
 
 /// Counts a host's instances by state, the most common first, such as `: 11 running, 1 shutoff`.

@@ -18,6 +18,7 @@ use ha_decider_core::coverage::{
 };
 use ha_decider_core::{Access, Order, Response};
 use ha_doctor::some_of;
+use ha_model::Name;
 use ha_model::UtcTime;
 use ha_support::clock;
 use ha_support::text::{columns, counted, pad_right, printable, sanitize};
@@ -281,7 +282,11 @@ fn render_instance_lists(page: &mut Page, rows: &[&HostRow]) {
         page.heading(&format!("Instances on {}", printable(&row.host)));
         for instance in &row.instances {
             let label = format!("  {:<16}{}", instance.protection, instance.id);
-            page.item(&label, INSTANCE_NAME_INDENT, &printable(&instance.name));
+            page.item(
+                &label,
+                INSTANCE_NAME_INDENT,
+                &Name(&instance.name).to_string(),
+            );
         }
     }
 }
@@ -392,7 +397,7 @@ fn render_reasons(page: &mut Page, rows: &[&HostRow], limit: usize) {
 
 /// Labels an instance with its name and, since names are not unique, a prefix of its ID.
 fn instance_label(instance: &InstanceRow, row: &HostRow) -> String {
-    let name = printable(&instance.name);
+    let name = Name(&instance.name);
     let host = printable(&row.host);
     format!("{name} ({:.8} on {host})", instance.id)
 }

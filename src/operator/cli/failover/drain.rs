@@ -9,6 +9,7 @@ use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
 use ha_decider::journal::Journal;
 use ha_decider_core::{DrainOrder, DrainReport, Incident, InstanceState, Order, Phase, Response};
+use ha_model::Name;
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
@@ -129,11 +130,7 @@ fn render_plan(plan: &DrainReport) -> String {
             InstanceState::OptedOut => "  stays",
             _ => "  CANNOT MOVE",
         };
-        let name = format!(
-            "{} ({})",
-            printable(&instance.name),
-            printable(&instance.id)
-        );
+        let name = format!("{} ({})", Name(&instance.name), printable(&instance.id));
         page.item(
             label,
             INSTANCE_NAME_COLUMN,

@@ -12,6 +12,7 @@ use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
 use ha_decider::journal::Journal;
 use ha_decider_core::{DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response};
+use ha_model::Name;
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
@@ -195,7 +196,7 @@ async fn ask_for_confirmation(report: &DrillReport) -> Result<(), Failure> {
     for instance in &report.instances {
         page.field(
             "  Restarts",
-            &format!("{} ({})", printable(&instance.name), instance.id),
+            &format!("{} ({})", Name(&instance.name), instance.id),
         );
     }
     output::write(&format!(
@@ -261,7 +262,7 @@ impl Outcome {
                 .get(&instance.id)
                 .map(|record| record.state);
             if state != Some(InstanceState::Recovered) {
-                return Some(format!("{} was not recovered", printable(&instance.name)));
+                return Some(format!("{} was not recovered", Name(&instance.name)));
             }
         }
         drill.failure.as_deref().map(sanitize)

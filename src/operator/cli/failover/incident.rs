@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ha_decider_core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase};
+use ha_model::Name;
 use ha_model::UtcTime;
 use ha_support::text::printable;
 use serde_json::{Value, json};
@@ -233,7 +234,7 @@ pub(super) fn render_instances(page: &mut Page, incident: &Incident) {
     let mut instances: Vec<_> = incident.instances.iter().collect();
     instances.sort_by_key(|(_, instance)| (instance.state, &instance.name));
     for (id, instance) in instances {
-        let mut text = format!("{} {}", printable(id), printable(&instance.name));
+        let mut text = format!("{} {}", printable(id), Name(&instance.name));
         if let Some(destination) = &instance.destination {
             text += &format!(" -> {}", printable(destination));
         }

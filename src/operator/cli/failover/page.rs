@@ -3,17 +3,13 @@
 //! Pure: no I/O and no clock.
 
 use ha_model::UtcTime;
-use ha_support::printer::tie_code;
-use ha_support::text::{age, columns, pad_right, sanitize, wrap};
+use ha_support::text::{NO_BREAK_SPACE, age, columns, pad_right, sanitize, wrap};
 
 /// Minimum width of the text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;
 
 /// The column in which the value of a field starts.
 const FIELD_INDENT: usize = 12;
-
-/// A no-break space, which prevents wrapping inside a command.
-const NO_BREAK_SPACE: char = '\u{a0}';
 
 /// A builder for terminal output. Control characters in all added text are replaced.
 pub(super) struct Page {
@@ -85,16 +81,13 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
     }
 }
 
-/// Replaces the spaces inside commands with no-break spaces, so that each command stays on one line and can be copied.
-/// A command without backticks is assumed to have one argument, as in `compute-ha approve 7`.
+/// Keeps a command without backticks on one line. It is assumed to have one argument, as in `compute-ha approve 7`.
 fn make_commands_unbreakable(text: &str) -> String {
-    // `tie_code` handles the commands in backticks. The loop handles those that start with a bare `compute-ha`.
-    let text = tie_code(text);
     let mut parts = text.split("compute-ha ");
     let mut result = parts.next().unwrap_or_default().to_owned();
     for rest in parts {
         // The first space in `rest` is the one between the subcommand and its argument.
-        let rest = rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
+        let rest = rest.replacen(' ', NO_BREAK_SPACE, 1);
         result += &format!("compute-ha{NO_BREAK_SPACE}{rest}");
     }
     result

@@ -3,7 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::{Incident, InstanceState, NextCommand};
-use ha_support::text::is_unprintable;
+use ha_model::Argument;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -24,13 +24,12 @@ pub(super) struct OperatorCommand {
 
 /// Returns the commands that currently apply to an incident. They are alternatives, not a sequence of steps.
 pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
-    let host = quote_operand(&incident.host);
     let mut commands = Vec::new();
     for command in incident.next_commands() {
         let (purpose, key) = purpose_and_key(command);
         commands.push(OperatorCommand {
             purpose,
-            command: command.line(incident.id, &host),
+            command: command.line(incident.id, &incident.host),
             key,
         });
         // Along with a retry, offer to look at what became of the earlier attempts.
@@ -82,44 +81,9 @@ fn inspection_commands(incident: &Incident) -> impl Iterator<Item = OperatorComm
     });
     in_doubt.take(INSPECTED_MAX).map(|(id, _)| OperatorCommand {
         purpose: "inspect",
-        command: format!("openstack server migration list --server {}", quote(id)),
+        command: format!("openstack server migration list --server {}", Argument(id)),
         key: "command-inspect",
     })
-}
-
-/// Quotes a final positional argument, with `--` before it if it looks like an option.
-fn quote_operand(text: &str) -> String {
-    let separator = if text.starts_with('-') { "-- " } else { "" };
-    format!("{separator}{}", quote(text))
-}
-
-/// Quotes text as one shell word. Unprintable characters become `$'\xNN'` escapes.
-fn quote(text: &str) -> String {
-    if !text.is_empty() && text.chars().all(needs_no_quoting) {
-        return text.to_owned();
-    }
-    if text.contains(is_unprintable) {
-        return quote_with_escapes(text);
-    }
-    // Single quotes cannot contain a single quote, so close them, add an escaped one, and open them again.
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
-/// Quotes text in the form `$'…'`, with a hexadecimal escape for each byte that would need quoting.
-fn quote_with_escapes(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if needs_no_quoting(char::from(byte)) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped += &format!("\\x{byte:02x}");
-        }
-    }
-    format!("$'{escaped}'")
-}
-
-fn needs_no_quoting(c: char) -> bool {
-    c.is_ascii_alphanumeric() || "._-:@/".contains(c)
 }
 
 #[cfg(test)]
@@ -197,23 +161,5 @@ mod tests {
             commands("evacuated", &[], "recovered"),
             ["compute-ha recover 7"]
         );
-    }
-
-    #[test]
-    fn a_real_shell_reads_quoted_names_back_unchanged() {
-        for name in [
-            "node-1.example",
-            "",
-            "a b",
-            "it's",
-            "$HOME `echo x` *;\\!",
-            "é\n\u{202e}'f",
-        ] {
-            let word = quote(name);
-            assert!(!word.contains(is_unprintable), "{word}");
-            let mut bash = std::process::Command::new("bash");
-            let output = bash.args(["-c", &format!("printf '<%s>' {word}")]).output();
-            assert_eq!(output.unwrap().stdout, format!("<{name}>").as_bytes());
-        }
     }
 }

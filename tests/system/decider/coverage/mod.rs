@@ -122,7 +122,7 @@ mod quick {
         for expected in [
             "node-0  0 of 40     no_fence_device, vtpm",
             "node-0, node-1, node-2: no fence device is configured",
-            "vault\u{fffd}[2J (00000000 on node-0): Nova does not evacuate an instance with a vTPM",
+            r#""vault\u{1b}[2J" (00000000 on node-0): Nova does not evacuate an instance with a vTPM"#,
             "3 of 3 hosts are in observe mode",
             "120 instances on 3 hosts: 0 protected, 0 after approval, 120 unprotected",
         ] {

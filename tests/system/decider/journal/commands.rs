@@ -136,7 +136,7 @@ on_each_engine! {
         ann.repeat_until_accepted("confirm-off 1 --reason pulled_the_plug");
         ann.wait_for("incidents 1", "/incident/phase", "evacuating");
         ann.wait_for("incidents 1", "/incident/instances/0/id", "00000000-0000-0000-0000-000000000001");
-        ann.shows("incidents 1", &["confirmed by ann@ctl-2", "switch is down", "pulled the plug", "web\u{fffd}[2J\u{fffd}🔥"]);
+        ann.shows("incidents 1", &["confirmed by ann@ctl-2", "switch is down", "pulled the plug", r#""web\u{1b}[2J\n🔥""#]);
         ann.repeat_until_accepted("recover 1");
         assert_eq!(ann.json("incidents 1")["incident"]["phase"], "recovering");
 
