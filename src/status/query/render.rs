@@ -33,7 +33,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Creates a renderer for these columns. CSV values are written verbatim unless the output is a terminal.
+    /// Creates a renderer for these columns. Control characters in CSV are replaced only for a terminal.
     pub fn new(format: Format, columns: &'static [Column], is_terminal: bool) -> Self {
         Answer {
             format,
@@ -174,8 +174,8 @@ impl Answer {
     fn csv_row(&self, row: &Row) -> String {
         let cells = row.iter().map(|value| match value {
             Value::Null => String::new(),
-            Value::String(text) if self.is_terminal => quote_csv(&sanitize(text)),
-            Value::String(text) => quote_csv(text),
+            Value::String(text) if self.is_terminal => quote_csv(&defuse(&sanitize(text))),
+            Value::String(text) => quote_csv(&defuse(text)),
             other => quote_csv(&escaped(&other.to_string())),
         });
         cells.collect::<Vec<_>>().join(",") + "\n"
@@ -197,9 +197,16 @@ fn format_value(value: &Value) -> String {
     }
 }
 
+/// Puts an apostrophe before a text that a spreadsheet would take for a formula.
+fn defuse(text: &str) -> String {
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);
+    let apostrophe = if is_formula { "'" } else { "" };
+    format!("{apostrophe}{text}")
+}
+
 /// Quotes a CSV field according to RFC 4180. An empty string is quoted, to distinguish it from null.
 fn quote_csv(text: &str) -> String {
-    if text.is_empty() || text.contains(['"', ',', '\r', '\n']) {
+    if text.is_empty() || text.contains(['"', ',', ';', '\t', '\r', '\n']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {
         text.to_owned()
@@ -326,7 +333,7 @@ mod tests {
             let csv = all(Format::Csv, false, std::slice::from_ref(&row));
             let line = csv.split_once('\n').unwrap().1;
             let read: Row = unquoted(line).into_iter().map(Value::from).collect();
-            prop_assert_eq!(&read, &row);
+            prop_assert_eq!(&read, &meter(&defuse(&name), &defuse(&resource)));
             let json = all(Format::Json, false, std::slice::from_ref(&row));
             let json: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(json[0]["name"].as_str(), Some(name.as_str()));
