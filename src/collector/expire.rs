@@ -104,6 +104,7 @@ fn format_counts(expired: Expired, is_dry: bool) -> String {
         notifications,
         seen: agent_epochs,
         messages: message_ids,
+        instances,
     } = expired;
     let history = format!("{samples} samples, {resources} resources, {meters} meters");
     if is_dry {
@@ -111,6 +112,6 @@ fn format_counts(expired: Expired, is_dry: bool) -> String {
     }
     format!(
         "{history}, {changes} changes, {notifications} notifications, {agent_epochs} agent epochs, \
-         {message_ids} message ids"
+         {message_ids} message ids, {instances} states of departed instances"
     )
 }

@@ -197,6 +197,7 @@ fn record_expired(expired: &Expired, took: Duration) {
         notifications,
         seen,
         messages,
+        instances,
     } = *expired;
     if rows_by_table(expired).iter().all(|(_, rows)| *rows == 0) {
         tracing::debug!(?took, "no expired rows to delete");
@@ -209,6 +210,7 @@ fn record_expired(expired: &Expired, took: Duration) {
             notifications,
             seen,
             messages,
+            instances,
             ?took,
             "deleted expired rows"
         );
@@ -216,13 +218,14 @@ fn record_expired(expired: &Expired, took: Duration) {
 }
 
 /// The number of deleted rows by table.
-fn rows_by_table(expired: &Expired) -> [(&'static str, u64); 7] {
+fn rows_by_table(expired: &Expired) -> [(&'static str, u64); 8] {
     [
         ("sample", expired.samples),
         ("resource", expired.resources),
         ("meter", expired.meters),
         ("ha_change", expired.changes),
         ("ha_notification", expired.notifications),
+        ("ha_state", expired.instances),
         ("ha_seen", expired.seen),
         ("ha_seen_message", expired.messages),
     ]

@@ -1,5 +1,6 @@
 //! Database maintenance: expires old data, removes hosts and manages quarantined messages.
 
+mod departed;
 pub(super) mod hosts;
 mod quarantine;
 pub(super) mod retention;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 use sqlx::AssertSqlSafe;
 
+use super::departed;
 use crate::error::StoreError;
 use crate::session::{DbSession, SqlValue, values};
 use crate::write::deduplication::MESSAGE_HORIZON_MICROS;
@@ -32,6 +33,8 @@ pub struct Expired {
     pub seen: u64,
     /// Message IDs of plain Ceilometer senders.
     pub messages: u64,
+    /// States of instances that have left their host, of all meters.
+    pub instances: u64,
 }
 
 impl Expired {
@@ -44,6 +47,7 @@ impl Expired {
         self.notifications += more.notifications;
         self.seen += more.seen;
         self.messages += more.messages;
+        self.instances += more.instances;
     }
 }
 
@@ -96,6 +100,8 @@ pub struct Sweep {
     stage: Stage,
     /// The ID after which the scan continues.
     scanned_up_to: i64,
+    /// The host after which the search for departed instances continues.
+    scanned_host: String,
     /// The ID up to which every sample has been deleted. The next pass can start there, instead of at the lowest ID.
     floor: i64,
     /// Whether every sample that the pass has scanned was expired, so that `floor` can still rise.
@@ -115,6 +121,8 @@ enum Stage {
     Changes,
     /// Nova notifications.
     Notifications,
+    /// States of instances that have left their host.
+    Instances,
     /// Deduplication records of reporters without current state.
     DeduplicationRecords,
     /// Message IDs of plain Ceilometer senders.
@@ -131,11 +139,11 @@ impl Sweep {
             Reach::Whole => i64::MIN,
             Reach::Front | Reach::FrontAndOrphans => floor,
         };
-        // If all history is kept, skip to the stages for deduplication data, which expires regardless.
+        // If all history is kept, skip to the stages for the data that expires regardless.
         let stage = match (keep, reach) {
             (Some(_), _) => Stage::Samples,
             (None, Reach::Front) => Stage::MessageIds,
-            (None, Reach::FrontAndOrphans | Reach::Whole) => Stage::DeduplicationRecords,
+            (None, Reach::FrontAndOrphans | Reach::Whole) => Stage::Instances,
         };
         Sweep {
             keep,
@@ -143,6 +151,7 @@ impl Sweep {
             is_dry: false,
             stage,
             scanned_up_to: floor,
+            scanned_host: String::new(),
             floor,
             are_all_expired_so_far: true,
         }
@@ -197,7 +206,8 @@ impl Sweep {
             Stage::Meters => Stage::Changes,
             Stage::Changes => Stage::Notifications,
             Stage::Notifications if self.reach == Reach::Front => Stage::MessageIds,
-            Stage::Notifications => Stage::DeduplicationRecords,
+            Stage::Notifications => Stage::Instances,
+            Stage::Instances => Stage::DeduplicationRecords,
             Stage::DeduplicationRecords => Stage::MessageIds,
             Stage::MessageIds | Stage::Over => Stage::Over,
         }
@@ -304,6 +314,7 @@ pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<
         Stage::Meters => {
             step.found.meters = scan_unused(session, &mut step, now, &METERS).await?;
         }
+        Stage::Instances => scan_departed(session, &mut step, now).await?,
         Stage::DeduplicationRecords => scan_deduplication_records(session, &mut step, now).await?,
         Stage::Changes => scan_oldest(session, &mut step, &CHANGES, sweep.cutoff(now)).await?,
         Stage::Notifications => {
@@ -438,6 +449,25 @@ fn delete_unused(table: &str, id: &str, column: &str, ids: &[i64]) -> Deletion {
     Deletion::new(text, ids.iter().copied().map(SqlValue::from).collect())
 }
 
+/// Plans the deletion of the next host's instances that left it long ago.
+async fn scan_departed(
+    session: &mut DbSession,
+    step: &mut Step,
+    now: i64,
+) -> Result<(), StoreError> {
+    let Some(departed) = departed::find_next(session, &step.next.scanned_host, now).await? else {
+        step.next.finish_stage();
+        return Ok(());
+    };
+    let deletion = departed.deletion();
+    step.deletes
+        .extend(deletion.map(|(text, values)| Deletion::new(text, values)));
+    if departed.is_complete() {
+        step.next.scanned_host = departed.host;
+    }
+    Ok(())
+}
+
 /// Plans the deletion of old deduplication records whose reporters have no current state.
 async fn scan_deduplication_records(
     session: &mut DbSession,
@@ -514,6 +544,7 @@ impl Transaction {
             Stage::Meters => &mut deleted.meters,
             Stage::Changes => &mut deleted.changes,
             Stage::Notifications => &mut deleted.notifications,
+            Stage::Instances => &mut deleted.instances,
             Stage::DeduplicationRecords => &mut deleted.seen,
             Stage::MessageIds | Stage::Over => &mut deleted.messages,
         };
@@ -529,9 +560,13 @@ impl Transaction {
         }
         if matches!(
             step.stage,
-            Stage::Resources | Stage::Meters | Stage::DeduplicationRecords | Stage::Over
+            Stage::Resources
+                | Stage::Meters
+                | Stage::Instances
+                | Stage::DeduplicationRecords
+                | Stage::Over
         ) {
-            // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
+            // The cache is stale: deleted IDs may be reused, and states and deduplication records are gone.
             self.invalidate_caches();
         }
         Ok(deleted)

@@ -201,7 +201,7 @@ fn expire_command_reports_the_deleted_rows() {
     assert_eq!(
         stdout_of(&["expire"]),
         "deleted data older than 600 s: 2500 samples, 1 resources, 1 meters, 0 changes, \
-         0 notifications, 0 agent epochs, 0 message ids\n"
+         0 notifications, 0 agent epochs, 0 message ids, 0 states of departed instances\n"
     );
     assert_eq!(site.number("SELECT count(*) FROM sample"), 1);
 

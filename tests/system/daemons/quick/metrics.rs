@@ -338,7 +338,7 @@ fn received_messages_cannot_create_metric_series() {
     let before = series(&site.scrape(Daemon::Collector));
     assert_eq!(
         before.len(),
-        140,
+        141,
         "docs/reference/metrics.md says how many there are"
     );
     for n in 0..HOSTS {
