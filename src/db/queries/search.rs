@@ -15,6 +15,9 @@ use crate::session::{DbSession, Engine, FromRow, SqlRow, SqlValue, values};
 /// The maximum number of samples per page.
 const SAMPLES_MAX: u64 = 1000;
 
+/// The same if each page sorts all matching samples.
+const SORTED_SAMPLES_MAX: u64 = 10_000;
+
 /// The maximum number of resources per page. Each may have several rows and dozens of meters.
 const RESOURCES_MAX: i64 = 256;
 
@@ -23,12 +26,27 @@ const RESOURCES_MAX: i64 = 256;
 const FROM_SAMPLES: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
      JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
 
+/// Like [`FROM_SAMPLES`]. SQLite keeps the order of a `CROSS JOIN`.
+const FROM_SAMPLES_FIRST: &str = "FROM sample CROSS JOIN meter ON meter.id = sample.meter_id \
+     CROSS JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
+
+/// How a page of samples is found.
+#[derive(Debug, Clone, Copy)]
+enum Plan {
+    /// Go through all samples from the newest. This is cheap if many match.
+    Walk,
+    /// Look up all samples of the matching meters and resources, and sort them. This is cheap if few match.
+    Sort,
+}
+
 /// A pagination cursor for samples.
 #[derive(Debug, Clone)]
 pub struct Samples {
     /// How many more samples may be returned.
     left: u64,
     position: Position,
+    /// None before the first page.
+    plan: Option<Plan>,
 }
 
 /// Where the next page of samples begins.
@@ -77,6 +95,7 @@ impl Samples {
         Samples {
             left: limit,
             position: Position::Newest,
+            plan: None,
         }
     }
 }
@@ -86,6 +105,8 @@ impl Samples {
 pub struct Resources {
     /// The last resource ID of the previous page; None before the first page.
     after: Option<String>,
+    /// The size of the previous page. Pages grow, so that a short answer stays cheap.
+    size: i64,
 }
 
 /// Reads the next page of samples.
@@ -94,13 +115,17 @@ pub(crate) async fn samples(
     filter: &Filter,
     page: &mut Samples,
 ) -> Result<Vec<Row>, StoreError> {
-    // Force the scan to start from `sample` only if all conditions are on time. Other conditions may match few samples,
-    // which the server finds faster by starting from their meter or resource.
-    let is_time = |condition: &Condition| matches!(condition, Condition::Taken(..));
-    let select = if filter.conditions.iter().all(is_time) {
-        session.engine().select_samples_first()
-    } else {
-        "SELECT"
+    let plan = match page.plan {
+        Some(plan) => plan,
+        None => *page.plan.insert(choose_plan(session, filter).await?),
+    };
+    let (select, from_samples, size_max) = match plan {
+        Plan::Walk => (
+            session.engine().select_samples_first(),
+            FROM_SAMPLES_FIRST,
+            SAMPLES_MAX,
+        ),
+        Plan::Sort => ("SELECT", FROM_SAMPLES, SORTED_SAMPLES_MAX),
     };
     // The loop repeats only if no sample with a timestamp is left, in order to continue with those that have none.
     while page.left > 0
@@ -108,13 +133,13 @@ pub(crate) async fn samples(
     {
         let (conditions, mut values) = filter_to_sql(filter, session.engine());
         values.extend(position_values);
-        let size = page.left.min(SAMPLES_MAX);
+        let size = page.left.min(size_max);
         values.push(i64::try_from(size).unwrap_or(i64::MAX).into());
         let text = format!(
             "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
              sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
              resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
-             {FROM_SAMPLES}{conditions} AND {from_position} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
+             {from_samples}{conditions} AND {from_position} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
         );
         let sample_rows: Vec<SampleRow> = session
             .fetch_all("failed to query samples", AssertSqlSafe(text), values)
@@ -130,6 +155,39 @@ pub(crate) async fn samples(
         }
     }
     Ok(Vec::new())
+}
+
+/// Chooses the cheaper way to find the newest samples that match.
+async fn choose_plan(session: &mut DbSession, filter: &Filter) -> Result<Plan, StoreError> {
+    let mut selective = filter.clone();
+    selective
+        .conditions
+        .retain(|condition| !matches!(condition, Condition::Taken(..)));
+    if selective.conditions.is_empty() {
+        return Ok(Plan::Walk);
+    }
+    let is_broad = |condition: &Condition| match condition {
+        Condition::Text(field, comparison, _) => {
+            *comparison == Comparison::Unequal || matches!(field, Field::Meter | Field::Source)
+        }
+        Condition::Taken(..) | Condition::Metadata(..) => false,
+    };
+    if !selective.conditions.iter().all(is_broad) {
+        return Ok(Plan::Sort);
+    }
+    // A meter may be rare, or have no samples at all.
+    let (conditions, values) = filter_to_sql(&selective, session.engine());
+    let text = format!(
+        "SELECT count(*) FROM (SELECT 1 {FROM_SAMPLES}{conditions} LIMIT {SORTED_SAMPLES_MAX}) AS matching"
+    );
+    let count: i64 = session
+        .fetch_one("failed to query samples", AssertSqlSafe(text), values)
+        .await?;
+    if count.unsigned_abs() < SORTED_SAMPLES_MAX {
+        Ok(Plan::Sort)
+    } else {
+        Ok(Plan::Walk)
+    }
 }
 
 struct SampleRow {
@@ -226,8 +284,8 @@ pub(crate) async fn meters(
     let text = format!(
         "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
          resource.user_id, resource.project_id, resource.source_id FROM ({ranked}) AS ranked \
-         JOIN sample ON sample.id = ranked.newest JOIN meter ON meter.id = sample.meter_id \
-         JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
+         CROSS JOIN sample ON sample.id = ranked.newest CROSS JOIN meter ON meter.id = sample.meter_id \
+         CROSS JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
          ORDER BY resource.resource_id, meter.name, meter.id"
     );
     let values = [values![after, until], filter_values].concat();
@@ -317,7 +375,8 @@ async fn next_resource_range(
     let after = page.after.clone().unwrap_or_default();
     let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
          WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
-    let values = values![&after, RESOURCES_MAX];
+    page.size = (page.size * 4).clamp(4, RESOURCES_MAX);
+    let values = values![&after, page.size];
     let until: Option<String> = session
         .fetch_one("failed to list resources", text, values)
         .await?;
