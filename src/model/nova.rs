@@ -55,6 +55,10 @@ closed_list! {
     }
 }
 
+/// The maximum number of notifications read at once: enough for the evacuation of a hundred full hosts. Beyond it, the
+/// newest are returned.
+pub const NOTIFICATIONS_MAX: i64 = 10_000;
+
 /// A Nova notification. It is unsigned and has no reporter, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NovaNotification {

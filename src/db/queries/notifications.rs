@@ -1,13 +1,9 @@
 //! Reads stored Nova notifications.
 
-use ha_model::{NovaEvent, NovaNotification, UtcTime};
+use ha_model::{NOTIFICATIONS_MAX, NovaEvent, NovaNotification, UtcTime};
 
 use crate::error::StoreError;
 use crate::session::{DbSession, FromRow, SqlRow, values};
-
-/// The maximum number of notifications read at once: enough for the evacuation of a hundred full hosts. Beyond it, the
-/// newest are returned.
-const NOTIFICATIONS_MAX: i64 = 10_000;
 
 /// Reads the notifications sent in a time range, newest first.
 pub(crate) async fn read(

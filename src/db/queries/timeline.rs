@@ -8,11 +8,14 @@ use ha_model::{ChangeRow, FigureRow, UtcTime, meters};
 
 use crate::error::StoreError;
 use crate::plan::state::identity::CONFLICT;
-use crate::session::{DbSession, FromRow, SqlRow, values};
+use crate::session::{DbSession, FromRow, SqlRow, SqlValue, values};
 
 /// The maximum number of changes read at once: enough for a thousand hosts that lose and regain their storage. Beyond
-/// it, the newest are returned.
+/// it, the newest are returned, after a [`ChangeRow::omission`].
 pub const CHANGES_MAX: i64 = 50_000;
+
+/// How many losses and recoveries of each state are read from before a range, and from after it.
+const EDGES_PER_STATE: u32 = 32;
 
 /// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
 const LOSS_LOOKBACK_SECONDS: f64 = 604_800.0;
@@ -28,18 +31,6 @@ pub(crate) async fn read(
     to: UtcTime,
     reporter: Option<&str>,
 ) -> Result<Vec<ChangeRow>, StoreError> {
-    // Both variants of the query have a matching index.
-    let (reporter_condition, mut values) = match reporter {
-        Some(reporter) => ("observer = ? AND ", values![reporter]),
-        None => ("", values![]),
-    };
-    let lookback_start = from.before(LOSS_LOOKBACK_SECONDS);
-    values.extend(values![
-        lookback_start.unix_micros(),
-        from.unix_micros(),
-        to.unix_micros(),
-        CHANGES_MAX
-    ]);
     // `before_volume` is the value before the change. It is null for the first reading of a state.
     let is_new_state_or_instance_change =
         "before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume";
@@ -50,25 +41,60 @@ pub(crate) async fn read(
     // Unlike a connectivity, a gateway's status is 0 if all is well.
     let is_gateway_failed_or_recovered =
         "meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)";
-    let text = format!(
-        "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
-         WHERE {reporter_condition}since >= ? AND (since >= ? AND since < ? \
-         AND ({is_new_state_or_instance_change}) \
-         OR {is_host_event} \
-         OR {is_connectivity_lost_or_regained} \
-         OR {is_gateway_failed_or_recovered}) \
-         ORDER BY since DESC, id DESC LIMIT ?"
+    let is_edge = format!(
+        "{is_host_event} OR {is_connectivity_lost_or_regained} OR {is_gateway_failed_or_recovered}"
     );
-    let mut changes: Vec<ChangeRow> = session
-        .fetch_all(
-            "failed to read state changes",
-            sqlx::AssertSqlSafe(text),
-            values,
+    // Both variants of each query have a matching index.
+    let (of_reporter, reporter_values) = match reporter {
+        Some(reporter) => ("observer = ? AND ", values![reporter]),
+        None => ("", values![]),
+    };
+    let rows = format!("FROM ha_change WHERE {of_reporter}since >= ? AND since < ?");
+    let columns = "since, observer, meter, resource_id, volume, before_volume, before_until";
+    let newest_first = "since DESC, id DESC";
+    // The limit for each state keeps one that flaps from crowding out the others.
+    let nearest = |order: &str| {
+        format!(
+            "SELECT {columns} FROM (SELECT id, {columns}, row_number() OVER (PARTITION BY observer, meter, resource_id \
+             ORDER BY {order}) AS nth {rows} AND ({is_edge})) AS edges WHERE nth <= {EDGES_PER_STATE} \
+             ORDER BY {order} LIMIT {CHANGES_MAX}"
         )
-        .await?;
-    // The query sorts in descending order, so that its limit keeps the newest changes.
+    };
+    let within = format!(
+        "SELECT {columns} {rows} AND ({is_new_state_or_instance_change} OR {is_edge}) \
+         ORDER BY {newest_first} LIMIT {CHANGES_MAX}"
+    );
+    let parameters = |from: UtcTime, until: i64| {
+        [reporter_values.clone(), values![from.unix_micros(), until]].concat()
+    };
+
+    let mut changes = fetch(session, within, parameters(from, to.unix_micros())).await?;
+    let mut complete_from = from;
+    if i64::try_from(changes.len()) == Ok(CHANGES_MAX)
+        && let Some(oldest) = changes.last()
+    {
+        complete_from = oldest.since;
+        changes.push(ChangeRow::omission(complete_from));
+    }
+    let lookback = parameters(
+        from.before(LOSS_LOOKBACK_SECONDS),
+        complete_from.unix_micros(),
+    );
+    changes.extend(fetch(session, nearest(newest_first), lookback).await?);
     changes.reverse();
+    changes.extend(fetch(session, nearest("since, id"), parameters(to, i64::MAX)).await?);
     Ok(drop_changes_during_conflicts(changes))
+}
+
+async fn fetch(
+    session: &mut DbSession,
+    text: String,
+    values: Vec<SqlValue>,
+) -> Result<Vec<ChangeRow>, StoreError> {
+    let operation = "failed to read state changes";
+    session
+        .fetch_all(operation, sqlx::AssertSqlSafe(text), values)
+        .await
 }
 
 /// Removes the changes made while two agents used a host's name, since either may have caused them. The rows that

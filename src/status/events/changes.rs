@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::storage_probe::is_ping;
 use ha_model::{
-    ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
-    instance_state_name, meters, parse_time,
+    ChangeRow, Direction, GatewayStatus, HostNames, NOTIFICATIONS_MAX, NovaNotification, Resolved,
+    UtcTime, instance_state_name, meters, parse_time,
 };
 use ha_support::printer::{Printer, TableOptions};
 use ha_support::text::{age, printable};
@@ -85,9 +85,34 @@ pub fn events(
         problems.into_iter(),
         &known_hosts,
     );
+    events.extend(omission(language, changes, notifications));
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));
     newest_first(events)
+}
+
+/// Returns a notice if a limit has cut off the older changes or notifications.
+fn omission(
+    language: Language,
+    changes: &[ChangeRow],
+    notifications: &[NovaNotification],
+) -> Option<Event> {
+    let mut at = changes
+        .iter()
+        .find(|row| row.is_omission())
+        .map(|row| row.since);
+    if i64::try_from(notifications.len()) == Ok(NOTIFICATIONS_MAX) {
+        at = at.max(notifications.iter().map(|row| row.sent_at).min());
+    }
+    Some(Event {
+        at: at?,
+        until: None,
+        kind: EventKind::Omitted,
+        hosts: Vec::new(),
+        subject: None,
+        words: language.text("event-omitted"),
+        affected_instances: Vec::new(),
+    })
 }
 
 /// Replaces the host names in Nova's notifications with the names that the agents report, because the two may spell one
@@ -642,7 +667,9 @@ fn sentence_key(kind: EventKind, subject: &str) -> &'static str {
         EventKind::HypervisorSilent => "event-libvirt",
         EventKind::GatewayLost if is_ping(subject) => "event-gateway-lost",
         EventKind::GatewayLost => "event-probe-lost",
-        EventKind::InstanceChanged | EventKind::Notification => "event-instance-changed",
+        EventKind::InstanceChanged | EventKind::Notification | EventKind::Omitted => {
+            "event-instance-changed"
+        }
     }
 }
 

@@ -28,6 +28,8 @@ pub enum EventKind {
     InstanceChanged,
     /// Nova reported an instance operation or a change to a compute service.
     Notification,
+    /// Not an event, but a notice that the range has too many, so that some before this time are missing.
+    Omitted,
 }
 
 /// A past or ongoing event.

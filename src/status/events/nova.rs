@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use ha_model::Name;
 use ha_model::{NovaEvent as Kind, NovaNotification};
 use ha_support::text::printable;
 
@@ -223,7 +224,7 @@ fn operation_event(language: Language, group: &[&NovaNotification]) -> Option<Ev
         if let Some(id) = change.instance_id.as_deref() {
             // An instance without a name is shown by its ID.
             let name = change.display_name.as_deref().unwrap_or(id);
-            names.insert(id, printable(name));
+            names.insert(id, Name(&printable(name)).to_string());
         }
     }
     // A notification without an instance ID is still about one instance.
@@ -315,7 +316,7 @@ mod tests {
         assert_eq!(
             words(None),
             [
-                "instances db, web\u{fffd}[2J were evacuated from a to b",
+                "instances db, \"web\u{fffd}[2J\" were evacuated from a to b",
                 "instance late was evacuated from a to b",
                 "instance other was evacuated from a to c",
             ]

@@ -136,6 +136,7 @@ unknown-never-reported = external probes only: no agent has reported from this h
 ## Events
 
 event-collector-outage = no readings from any of { $count } hosts for { $age }: the collector or its network was unavailable
+event-omitted = earlier events are missing, because the range has too many; choose a shorter one
 event-storage-lost = { $hosts } lost storage connectivity{ $duration }
 event-not-reporting = { $hosts } stopped reporting{ $duration }
 event-libvirt = libvirt on { $hosts } stopped responding{ $duration }

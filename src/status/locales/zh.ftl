@@ -103,6 +103,7 @@ unknown-never-reported = 仅有外部探测：该主机上没有代理上报过
 ## Events
 
 event-collector-outage = 全部 { $count } 台主机均无读数，持续 { $age }：采集器或其网络不可用
+event-omitted = 时间范围内的事件过多，更早的事件未列出；请缩短时间范围
 event-storage-lost = { $hosts } 存储连接中断{ $duration }
 event-not-reporting = { $hosts } 停止上报{ $duration }
 event-libvirt = { $hosts } 上的 libvirt 无响应{ $duration }
