@@ -201,9 +201,8 @@ fn join_probes(engine: Engine) -> String {
     // Hosts are joined to their probe results by a checksum as well as by name. MariaDB cannot index a derived table by
     // a column as wide as a name, and would otherwise compare every pair of hosts. SQLite needs no checksum.
     let checksum = engine.choose("", "crc32");
-    // If MariaDB 10.11 merges the view's subqueries into an aggregate, a prepared statement fails with error 1111 when
-    // it is executed again. A limit keeps them apart.
-    let unmerged = engine.choose("", " LIMIT 9223372036854775807");
+    // Without a limit, the engine would merge the view into the aggregates, and compute `reason` for each mention.
+    let unmerged = format!(" LIMIT {}", i64::MAX);
     format!(
         "LEFT JOIN (
         SELECT {host} AS host,

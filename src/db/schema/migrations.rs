@@ -210,7 +210,7 @@ mod tests {
             "71163a09012030cb",
             "8d4e620ccd154c9d",
             "8d4e620ccd154c9d",
-            "8d4e620ccd154c9d",
+            "b70c8e43a09cb50d",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));

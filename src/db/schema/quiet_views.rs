@@ -46,14 +46,13 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
 /// Several collectors and paths can each have a registration for the reading. A registration has a row for each block
 /// of [`BLOCK_READINGS`] sequence numbers that it touches, so the rows for one reading can be found by key.
 pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
-    let rows = registration_rows(engine);
     let divide = engine.choose("/", "DIV");
-    format!(
-        "(SELECT coalesce(max({value}), 0) FROM {rows}
-            WHERE steady.observer = state.observer AND steady.epoch = {STORED_EPOCH}
+    let condition = format!(
+        "steady.observer = state.observer AND steady.epoch = {STORED_EPOCH}
                 AND steady.block = {STORED_SEQ} {divide} {BLOCK_READINGS}
-                AND {STORED_SEQ} BETWEEN steady.first_seq AND steady.last_seq)"
-    )
+                AND {STORED_SEQ} BETWEEN steady.first_seq AND steady.last_seq"
+    );
+    max_over_registrations(engine, value, &condition)
 }
 
 /// A subquery for the maximum of `value` over the paths of the host and epoch in the row `alias`, or 0 if it has none.
@@ -66,12 +65,27 @@ pub(crate) fn max_over_host_paths(engine: Engine, value: &str, alias: &str) -> S
 
 /// Like [`max_over_host_paths`], with a further `condition` that is empty or begins with ` AND`.
 fn max_over_paths_where(engine: Engine, value: &str, alias: &str, condition: &str) -> String {
-    format!(
-        "(SELECT coalesce(max({value}), 0) FROM {}
-            WHERE steady.observer = {alias}.observer AND steady.epoch = {alias}.epoch
-                AND steady.block = {PATH_BLOCK}{condition})",
+    let condition = format!(
+        "steady.observer = {alias}.observer AND steady.epoch = {alias}.epoch
+                AND steady.block = {PATH_BLOCK}{condition}"
+    );
+    max_over_registrations(engine, value, &condition)
+}
+
+/// A subquery for the maximum of `value` over the registrations that meet a condition, or 0 if none does.
+fn max_over_registrations(engine: Engine, value: &str, condition: &str) -> String {
+    let rows = format!(
+        "{}\n            WHERE {condition}",
         registration_rows(engine)
-    )
+    );
+    match engine {
+        Engine::Sqlite => format!("(SELECT coalesce(max({value}), 0) FROM {rows})"),
+        // MariaDB 10.11 cannot execute a prepared statement again if one of its aggregates encloses a view's. It fails
+        // with error 1111.
+        Engine::Mysql => {
+            format!("coalesce((SELECT {value} FROM {rows} ORDER BY 1 DESC LIMIT 1), 0)")
+        }
+    }
 }
 
 /// The greater of two numbers. Each is evaluated once.

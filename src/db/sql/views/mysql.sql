@@ -1,30 +1,30 @@
 -- Generated from schema/view.rs for reading; no program uses this file.
 CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_state AS SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
     state.since_epoch, state.since_seq, state.rounds,
-    coalesce(shared_round.observed_at, state.observed_at) + GREATEST(coalesce(shared_round.received_at, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+    coalesce(shared_round.observed_at, state.observed_at) + GREATEST(coalesce(shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) - coalesce(shared_round.received_at, state.received_at) AS observed_at,
-    GREATEST(coalesce(shared_round.received_at, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) - coalesce(shared_round.received_at, state.received_at) AS observed_at,
+    GREATEST(coalesce(shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) AS received_at,
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) AS received_at,
     state.believed_for, state.confirmed_at, state.history_at, state.history_volume, state.round, state.round_place,
     state.round_before, state.tags, state.quality, state.cluster, state.metadata, state.paths
 FROM ha_state_stored AS state LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
         AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq);
 CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_observer AS SELECT agent.observer, agent.epoch, agent.seq, agent.began_at,
-    agent.observed_at + GREATEST(agent.received_at, (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+    agent.observed_at + GREATEST(agent.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = agent.observer AND steady.epoch = agent.epoch
-                AND steady.block = -1)) - agent.received_at AS observed_at,
-    GREATEST(agent.received_at, (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                AND steady.block = -1 ORDER BY 1 DESC LIMIT 1), 0)) - agent.received_at AS observed_at,
+    GREATEST(agent.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = agent.observer AND steady.epoch = agent.epoch
-                AND steady.block = -1)) AS received_at,
+                AND steady.block = -1 ORDER BY 1 DESC LIMIT 1), 0)) AS received_at,
     agent.believed_for, agent.collector, agent.rival_epoch, agent.rival_at, agent.clock_off_at
 FROM ha_observer_stored AS agent;
-CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_path AS SELECT route.observer, route.path, route.epoch, route.seq, GREATEST(route.received_at, (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_path AS SELECT route.observer, route.path, route.epoch, route.seq, GREATEST(route.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = route.observer AND steady.epoch = route.epoch
-                AND steady.block = -1 AND mark.path = route.path)) AS received_at
+                AND steady.block = -1 AND mark.path = route.path ORDER BY 1 DESC LIMIT 1), 0)) AS received_at
 FROM ha_path_stored AS route;
 CREATE OR REPLACE SQL SECURITY INVOKER VIEW ha_clock AS SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS now;
 CREATE OR REPLACE SQL SECURITY INVOKER VIEW ha_present AS
@@ -48,15 +48,15 @@ FROM (
         CASE WHEN shared_round.count IS NULL THEN state.rounds + coalesce(CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
                 AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.round_before END, 0)
             WHEN (JSON_EXTRACT(shared_round.volumes, CONCAT('$."', state.round_place, '"')) + 0e0) IS NULL THEN shared_round.count - state.round_before ELSE 1 END
-            + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE GREATEST(0, (SELECT coalesce(max(steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE GREATEST(0, coalesce((SELECT steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) END AS rounds,
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) END AS rounds,
         (clock.now - GREATEST(coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq))) / 1e6 AS age,
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0))) / 1e6 AS age,
         state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', 'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power') AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
             WHEN instance_round.seq IS NULL
@@ -77,16 +77,16 @@ FROM (
             WHEN collector.sent_at < clock.now - 5000000 AND NOT coalesce(liveness.silent_until BETWEEN clock.now AND clock.now + 5000000 + 3000000
                 AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
                 AND liveness.silent_since >= coalesce(agent.clock_off_at, 0), FALSE) THEN 'collector_silent'
-            WHEN failure.received_at >= clock.now - failure.believed_for AND failure.received_at + 500000 > (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHEN failure.received_at >= clock.now - failure.believed_for AND failure.received_at + 500000 > coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq) THEN 'probe_failed'
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) THEN 'probe_failed'
             WHEN coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
             WHEN coalesce(instance_poll.received_at, shared_round.received_at, state.received_at) > clock.now + 3000000 THEN 'clock_went_back'
-            WHEN GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHEN GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) < clock.now - coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) < clock.now - coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)
                 THEN CASE WHEN agent.received_at < clock.now - coalesce(heartbeat.believed_for, agent.believed_for) THEN CASE WHEN liveness.silent_until BETWEEN clock.now AND clock.now + 5000000 + 3000000
                 AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
                 AND liveness.silent_since >= coalesce(agent.clock_off_at, 0) THEN 'stale'
@@ -96,13 +96,13 @@ FROM (
                 WHEN liveness.unusable_at >= clock.now - coalesce(heartbeat.believed_for, agent.believed_for) - 5000000 THEN 'stale'
                 WHEN listener.collector IS NOT NULL THEN 'collector_deaf'
                 ELSE 'stale' END
-                    WHEN collector.listened_until <= coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for) + CASE WHEN collector.listened_since > GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                    WHEN collector.listened_until <= coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for) + CASE WHEN collector.listened_since > GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) THEN collector.listened_since ELSE GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) THEN collector.listened_since ELSE GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) END THEN 'collector_deaf'
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) END THEN 'collector_deaf'
                     WHEN agent.clock_off_at >= clock.now - coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for) THEN 'clock_off' ELSE 'stale' END
             WHEN state.since >= agent.began_at AND clock.now < agent.began_at + 2000000 + coalesce(heartbeat.believed_for, agent.believed_for) / 2
                 AND replaced.seen_at > agent.began_at - coalesce(heartbeat.believed_for, agent.believed_for) AND shutdown_state.epoch IS NULL THEN 'earlier_life'
@@ -114,10 +114,10 @@ FROM (
         state.quality AS quality,
         coalesce(shared_round.observed_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
                 AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.observed_at END, state.observed_at) + GREATEST(coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), (SELECT coalesce(max(coalesce(steady.received_at, mark.oldest)), 0) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
                 AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq)) - coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
+                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) - coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
                 AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at) AS observed_at,
         (clock.now - coalesce(CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
                 AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.confirmed_at)) / 1e6 AS confirmed_age,

@@ -235,7 +235,7 @@ FROM (
                 AND (probe.value = 1 OR probe.fit_for_fencing = 1) THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
         FROM (SELECT host, observer, value, since, age, reason, fit_for_fencing FROM ha_present
-            WHERE meter = 'host.connectivity') AS probe
+            WHERE meter = 'host.connectivity' LIMIT 9223372036854775807) AS probe
         LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
         WHERE probe.observer <> coalesce(alias.observer, probe.host)
         GROUP BY coalesce(alias.observer, probe.host)
