@@ -385,6 +385,24 @@ mod quick {
     }
 
     #[test]
+    fn a_simulated_fleet_without_faults_has_no_problems() {
+        let site = Loopback::new();
+        let _collector = site.collector();
+        let mut command = Command::new(program("compute-ha"));
+        command.args("simulate-fleet --hosts 3 --complete --for 60 --config-file".split(' '));
+        let _fleet = Process::start(
+            command.arg(site.path("collector.conf")),
+            &site.path("fleet.log"),
+        );
+        wait_until("the MTU checks", || {
+            let count =
+                site.number("SELECT count(*) FROM ha_state WHERE meter = 'storage_gateway.mtu'");
+            (count == 6).then_some(()).ok_or(count.to_string())
+        });
+        assert_eq!(site.fleet().unwrap()["problems"], Json::Array(Vec::new()));
+    }
+
+    #[test]
     fn simulate_fleet_verify_compares_the_database_with_the_manifest() {
         let site = Loopback::new();
         let config = site.collector_config("");

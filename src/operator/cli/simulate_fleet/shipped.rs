@@ -145,13 +145,14 @@ fn instance_metadata(host: &str, state: &Sample) -> Metadata {
 /// How often an agent checks its gateways with full-size pings.
 pub(super) const MTU_EVERY: Duration = Duration::from_secs(10);
 
-/// Returns the result of the full-size ping for each gateway of a storage poll. It repeats the gateway's status.
+/// Returns the result of the full-size ping for each gateway of a storage poll. It always succeeds.
 pub(super) fn mtu_checks(storage_poll: &[Sample]) -> Vec<Sample> {
     let mut checks = Vec::new();
     for sample in storage_poll {
         if sample.meter == meters::GATEWAY_STATUS {
             let mut check = sample.clone();
             check.meter = meters::GATEWAY_MTU;
+            check.volume = Volume::Int(1);
             check.metadata.insert("mtu".to_owned(), 9000_u64.into());
             checks.push(check);
         }
