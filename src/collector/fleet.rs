@@ -249,6 +249,7 @@ mod tests {
         };
         FleetView::new(
             &Fleet {
+                counted: Default::default(),
                 now: UtcTime::from_unix_micros(0),
                 states: hosts.map(state).collect(),
                 paths: Vec::new(),

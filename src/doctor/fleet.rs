@@ -387,6 +387,7 @@ mod tests {
     /// last seen on path A and on path B, and the seconds by which its clock is behind.
     fn fleet_of(hosts: &[(&str, u32, u32, i32)]) -> Fleet {
         let mut fleet = Fleet {
+            counted: Default::default(),
             now: UtcTime::from_unix_micros(0),
             states: Vec::new(),
             paths: Vec::new(),

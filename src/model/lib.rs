@@ -46,8 +46,8 @@ pub use secret::Secret;
 pub use shared::Shared;
 pub use state::named;
 pub use state::{
-    ChangeRow, ClockOff, CollectorRow, FigureRow, Fleet, PathRow, Place, ReadingStatus,
-    ReporterRow, Rival, RoundRow, StateRow, UnknownReason,
+    ChangeRow, ClockOff, CollectorRow, FigureRow, Fleet, InstanceCounts, PathRow, Place,
+    ReadingStatus, ReporterRow, Rival, RoundRow, StateRow, UnknownReason,
 };
 pub use subnet::Subnet;
 pub use time::as_text;

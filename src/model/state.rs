@@ -264,6 +264,24 @@ pub struct ChangeRow {
     pub before: Option<(f64, UtcTime)>,
 }
 
+impl ChangeRow {
+    /// A row that stands for the changes before `at` that a query has left out.
+    pub fn omission(at: UtcTime) -> Self {
+        ChangeRow {
+            since: at,
+            reporter: String::new(),
+            meter: String::new(),
+            resource_id: String::new(),
+            volume: 0.0,
+            before: None,
+        }
+    }
+
+    pub fn is_omission(&self) -> bool {
+        self.meter.is_empty()
+    }
+}
+
 /// A stored sample of a numeric measurement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FigureRow {
@@ -292,4 +310,9 @@ pub struct Fleet {
     pub reporters: Vec<ReporterRow>,
     /// The collectors, ordered by name.
     pub collectors: Vec<CollectorRow>,
+    /// By reporter, the instances that were counted instead of being read into `states`.
+    pub counted: BTreeMap<String, InstanceCounts>,
 }
+
+/// Numbers of instances that are on their host and have no fault, by libvirt's state code.
+pub type InstanceCounts = BTreeMap<i64, usize>;

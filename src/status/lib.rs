@@ -24,13 +24,13 @@ pub mod query;
 mod text;
 
 pub use events::changes::{EventRangeError, events, render_events, time_range};
-pub use events::details::add_storage_details;
+pub use events::details::{add_storage_details, hosts_that_lost_storage};
 pub use events::event::{Event, EventKind};
 pub use fleet::details::HostDetails;
 pub use fleet::host_state::HostState;
-pub use fleet::instance_index::InstanceIndex;
+pub use fleet::instance_index::{InstanceIndex, InstancePage};
 pub use fleet::rows::gateway_status;
-pub use fleet::selection::Selection;
+pub use fleet::selection::{Selection, instances_in};
 pub use fleet::snapshot::FleetView;
 pub use fleet::summary::{Contested, FleetSummary};
 pub use fleet::view::*;

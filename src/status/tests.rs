@@ -199,6 +199,7 @@ proptest! {
 fn view(now: UtcTime, states: &[StateRow], paths: &[PathRow]) -> FleetView {
     FleetView::new(
         &Fleet {
+            counted: Default::default(),
             now,
             states: states.to_vec(),
             paths: paths.to_vec(),

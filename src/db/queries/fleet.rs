@@ -1,7 +1,9 @@
 //! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
+use ha_model::meters::{self, History, Resource};
 use ha_model::{
     CollectorRow, Fleet, PathRow, Place, ReadingStatus, ReporterRow, Rival, RoundRow, StateRow,
     UtcTime,
@@ -20,6 +22,8 @@ use crate::session::{DbSession, FromRow, SqlRow, intact, values};
 pub(crate) enum Extent {
     /// All states.
     Whole,
+    /// What the hosts report about themselves, without their instances and their probes of other hosts.
+    OwnHosts,
     /// Only liveness and storage connectivity: two or three states per host, without metadata. With ten thousand hosts,
     /// this skips a quarter of a million states.
     Brief,
@@ -49,6 +53,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
             .await?,
         reporters: agents(session).await?,
         collectors: collectors(session).await?,
+        counted: BTreeMap::new(),
         states: session
             .fetch_all(
                 "failed to read current host states",
@@ -64,7 +69,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
     Ok(fleet)
 }
 
-fn sort_rows(fleet: &mut Fleet) {
+pub(super) fn sort_rows(fleet: &mut Fleet) {
     // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
         (&a.reporter, &a.meter, &a.resource_id).cmp(&(&b.reporter, &b.meter, &b.resource_id))
@@ -100,6 +105,30 @@ pub(super) async fn read_hosts(
     Ok(fleet)
 }
 
+/// Reads some instances of some reporters.
+pub(super) async fn read_instances(
+    session: &mut DbSession,
+    reporters: &[String],
+    uuids: RangeInclusive<&str>,
+) -> Result<Fleet, StoreError> {
+    let condition = "meter = 'instance.state' AND resource BETWEEN ? AND ? AND observer IN (*)";
+    let text = states_query_where(DETAIL_COLUMNS, condition);
+    let bounds = values![*uuids.start(), *uuids.end()];
+    let names: Vec<&str> = reporters.iter().map(String::as_str).collect();
+    let operation = "failed to read instances";
+    Ok(Fleet {
+        now: UtcTime::from_unix_micros(session.now().await?),
+        states: session
+            .fetch_for(operation, text.as_str(), bounds, &names)
+            .await?,
+        paths: Vec::new(),
+        rounds: Vec::new(),
+        reporters: Vec::new(),
+        collectors: Vec::new(),
+        counted: BTreeMap::new(),
+    })
+}
+
 /// Reads all rows of the named reporters, and every collector. The caller must have begun a read transaction.
 async fn read_reporters(
     session: &mut DbSession,
@@ -114,6 +143,7 @@ async fn read_reporters(
         rounds: fetch_for_names(session, operation, &rounds, names).await?,
         reporters: fetch_for_names(session, operation, &reporters, names).await?,
         collectors: collectors(session).await?,
+        counted: BTreeMap::new(),
         states: fetch_for_names(session, operation, &states, names).await?,
     };
     sort_rows(&mut fleet);
@@ -123,13 +153,25 @@ async fn read_reporters(
 /// The queries for the paths, rounds, agent records and states of a list of reporters. [`fetch_for_names`] fills in the
 /// names where a query has `IN (*)`.
 fn queries_for_reporters() -> [String; 4] {
-    let states = states_query_where(DETAIL_COLUMNS, "observer IN (*)");
+    let unshown = unshown_meters();
+    let condition = format!("observer IN (*) AND meter NOT IN ({unshown})");
+    let states = states_query_where(DETAIL_COLUMNS, &condition);
     [
         format!("{} WHERE path.observer IN (*)", paths_query().as_str()),
         format!("{ROUNDS_QUERY} WHERE round.observer IN (*)"),
         format!("{} WHERE agent.observer IN (*)", reporters_query().as_str()),
         states.as_str().to_owned(),
     ]
+}
+
+/// The meters that exist only for history, as an SQL list. They are two thirds of all states, and no status shows them.
+pub(super) fn unshown_meters() -> String {
+    meters::sql_list(|meter| meter.history == History::Only)
+}
+
+/// The meters that describe the sending host, as an SQL list.
+pub(super) fn own_host_meters() -> String {
+    meters::sql_list(|meter| meter.resource == Resource::OwnHost)
 }
 
 pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorRow>, StoreError> {
@@ -161,7 +203,7 @@ pub(crate) async fn states_of(
 }
 
 /// The last two columns of a query for states.
-const DETAIL_COLUMNS: &str = "metadata, paths";
+pub(super) const DETAIL_COLUMNS: &str = "metadata, paths";
 /// An empty JSON object and list, which a brief query selects in place of [`DETAIL_COLUMNS`].
 const EMPTY_DETAIL_COLUMNS: &str = "'{}', '[]'";
 
@@ -169,6 +211,9 @@ fn states_query(extent: Extent) -> SqlStr {
     match extent {
         // Every row meets this condition. It makes SQLite use the primary key, which is ordered by reporter.
         Extent::Whole => states_query_where(DETAIL_COLUMNS, "observer >= ''"),
+        Extent::OwnHosts => {
+            states_query_where(DETAIL_COLUMNS, &format!("meter IN ({})", own_host_meters()))
+        }
         // Of the pollster failures, only those of the storage check are included.
         Extent::Brief => states_query_where(
             EMPTY_DETAIL_COLUMNS,
@@ -179,7 +224,7 @@ fn states_query(extent: Extent) -> SqlStr {
 }
 
 /// The query for the rows of `ha_present` that match a condition.
-fn states_query_where(detail_columns: &str, condition: &str) -> SqlStr {
+pub(super) fn states_query_where(detail_columns: &str, condition: &str) -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT observer, meter, resource, epoch, seq, value, since, rounds, age, verdict, reason, place, \
          cluster, quality, observed_at, confirmed_age, {detail_columns} FROM ha_present WHERE {condition}"

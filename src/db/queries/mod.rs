@@ -7,12 +7,14 @@ pub(super) mod host_keys;
 mod liveness;
 pub mod name_lists;
 mod notifications;
+mod overview;
 mod probe_targets;
 pub(super) mod search;
 mod tally;
 mod timeline;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ha_model::query::{Field, Filter, Row};
@@ -39,9 +41,20 @@ impl Database {
         with_reader!(self, |session| fleet::read(session, Extent::Brief))
     }
 
-    /// Like [`Database::fleet`] for some reporters only.
+    /// Like [`Database::fleet`] for some reporters only, without the meters that exist only for history.
     pub async fn fleet_of(&self, reporters: &[String]) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read_hosts(session, reporters))
+    }
+
+    /// Like [`Database::fleet_of`], with only the states of the instances whose UUIDs are in a range.
+    pub async fn instances_of(
+        &self,
+        reporters: &[String],
+        uuids: RangeInclusive<&str>,
+    ) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read_instances(
+            session, reporters, uuids
+        ))
     }
 
     /// The liveness of hosts that are not up or have a special condition. Call this after

@@ -4,8 +4,8 @@ use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_model::{Resolved, TimeRangeError, parse_time_range};
-use ha_status::Event;
 use ha_status::i18n::Language;
+use ha_status::{Contested, Event};
 use ha_support::clock;
 
 use super::{Failure, with_database};
@@ -83,7 +83,22 @@ async fn read_events(database: &Database, args: &EventsArgs) -> Result<Vec<Event
         &changes,
         &notifications,
     );
-    ha_status::add_storage_details(language, &status, &mut events, &changes, until);
+    // The details of a storage loss need the host's instances, which the status may lack.
+    let lost_hosts: Vec<String> = ha_status::hosts_that_lost_storage(&events)
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+    if !lost_hosts.is_empty() {
+        let (hosts, liveness) =
+            fleet_status::read_agents(database, &lost_hosts, &Contested::default()).await?;
+        ha_status::add_storage_details(
+            language,
+            &hosts.into_fleet(liveness),
+            &mut events,
+            &changes,
+            until,
+        );
+    }
     // A host that is not in the current state may still have events, so its name alone is not an error.
     if let Some(host) = host
         && status.resolve(host) == Resolved::Unknown

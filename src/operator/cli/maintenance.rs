@@ -8,6 +8,7 @@ use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
 use ha_db::{Database, MaintenanceChange};
 use ha_model::{Direction, Maintenance, UtcTime, parse_time};
+use ha_status::HostDetails;
 use ha_status::i18n::Language::English;
 use ha_status::identity::ambiguous_words;
 use ha_support::clock;
@@ -167,16 +168,21 @@ async fn list_maintenance(settings: &Settings, format: Format) -> Result<(), Dae
         maintenance: &'a Maintenance,
     }
 
-    let status = super::status::fleet(&settings.database.connection).await?;
+    let database = Database::open_read_only(&settings.database.connection);
+    let liveness = with_database("reading host status", database, Database::liveness).await?;
+    let hosts: Vec<(String, HostDetails)> = liveness
+        .into_iter()
+        .map(|(host, row)| (printable(&host), HostDetails::from(row)))
+        .collect();
     let mut json_entries = Vec::new();
-    for (host, details) in &status.host_details {
+    for (host, details) in &hosts {
         if let Some(maintenance) = &details.maintenance {
             json_entries.push(Entry { host, maintenance });
         }
     }
     format::print_result(format, &json_entries, |_| {
         let mut text = String::new();
-        for (host, details) in &status.host_details {
+        for (host, details) in &hosts {
             if let Some(words) = details.maintenance_words(English) {
                 text += &format!("{host}: {words}\n");
             }

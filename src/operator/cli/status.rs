@@ -8,7 +8,7 @@ use ha_app::format::{self, Format};
 use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
-use ha_decider::journal::{Journal, RunningDecider};
+use ha_decider::journal::{Journal, JournalError, RunningDecider};
 use ha_decider_core::Incident;
 use ha_model::Secret;
 use ha_status::FleetView;
@@ -51,8 +51,8 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
                 result = watch(connection, args, seconds) => result,
             };
         }
-        let view = fleet(connection).await?;
-        let journal_status = JournalStatus::read(connection).await;
+        let view = fleet_for(connection, args).await?;
+        let journal_status = JournalStatus::read(connection).await?;
         output::write(&render_output(&view, &journal_status, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent)
             || journal_status
@@ -73,10 +73,11 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     loop {
         ticks.tick().await;
         // Show a database error, for example during a restart, and retry at the next tick.
-        let text = match fleet(connection).await {
-            Ok(view) => render_output(&view, &JournalStatus::read(connection).await, args)?,
-            Err(error) => format!("{}\n", Chain(&error)),
-        };
+        let text =
+            match tokio::try_join!(fleet_for(connection, args), JournalStatus::read(connection)) {
+                Ok((view, journal_status)) => render_output(&view, &journal_status, args)?,
+                Err(error) => format!("{}\n", Chain(&error)),
+            };
         if io::stdout().is_terminal() && args.format == Format::Table {
             output::write(&on_clear_screen(&text))?;
         } else {
@@ -85,7 +86,21 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     }
 }
 
-/// Reads the fleet's current status from the database.
+/// Reads as much of the fleet's status as the output shows. Only the whole status as JSON lists every instance.
+async fn fleet_for(connection: &Secret, args: &StatusArgs) -> Result<FleetView, DaemonError> {
+    if args.problems || args.format == Format::Table {
+        return fleet(connection).await;
+    }
+    let database = Database::open_read_only(connection);
+    with_database(
+        "reading host status",
+        database,
+        fleet_status::read_with_instances,
+    )
+    .await
+}
+
+/// Reads the fleet's current status from the database, for [`render_status`].
 pub async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
@@ -96,7 +111,6 @@ pub async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
 }
 
 /// The part of the status that comes from the journal.
-#[derive(Default)]
 struct JournalStatus {
     /// The open incidents. Those that require operator action come first.
     open_incidents: Vec<Incident>,
@@ -105,22 +119,28 @@ struct JournalStatus {
 }
 
 impl JournalStatus {
-    /// Reads the open incidents and the paused deciders. The result is empty if the journal cannot be read.
-    async fn read(connection: &Secret) -> JournalStatus {
-        let Ok(journal) = Journal::new(connection) else {
-            return JournalStatus::default();
+    /// Reads the open incidents and the paused deciders. A database without the decider's tables has none.
+    async fn read(connection: &Secret) -> Result<JournalStatus, DaemonError> {
+        let read = async {
+            let journal = Journal::new(connection)?;
+            let found =
+                async { Ok((journal.open_incidents().await?, journal.deciders().await?)) }.await;
+            journal.close().await;
+            found
         };
-        let mut open_incidents = journal.open_incidents().await.unwrap_or_default();
-        let deciders = journal.deciders().await.unwrap_or_default();
-        journal.close().await;
+        let (mut open_incidents, deciders) = match read.await {
+            Ok(found) => found,
+            Err(JournalError::NotMigrated) => Default::default(),
+            Err(error) => return Err(DaemonError::failed("reading the incidents", error)),
+        };
         open_incidents.sort_by_key(|incident| {
             let needs_operator = !incident.needs.is_empty();
             Reverse(needs_operator)
         });
-        JournalStatus {
+        Ok(JournalStatus {
             open_incidents,
             paused_deciders: deciders.into_iter().filter(is_paused).collect(),
-        }
+        })
     }
 
     fn paused_hosts(&self) -> Vec<&str> {

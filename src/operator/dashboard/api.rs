@@ -18,7 +18,9 @@ use axum::response::{IntoResponse, Response, Sse, sse};
 use futures_util::Stream;
 use ha_model::{UtcTime, parse_time_range};
 use ha_status::i18n::Language;
-use ha_status::{Event, FleetView, HostDetails, HostView, PlacedInstanceView, Problem};
+use ha_status::{
+    Event, FleetView, HostDetails, HostView, InstancePage, PlacedInstanceView, Problem,
+};
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use utoipa::openapi::Ref;
@@ -27,7 +29,6 @@ use utoipa::{Modify, OpenApi, ToSchema};
 
 use super::api_response::{ApiError, Pagination, json};
 use super::events::EventQuery;
-use super::failover::open_incidents;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
@@ -86,9 +87,9 @@ pub(super) async fn fleet(
     State(cache): State<Arc<SnapshotCache>>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest_or_fallback());
+    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest());
     let snapshot = snapshot?;
-    let unresolved = open_incidents(&failover);
+    let unresolved = &failover?.open;
     let build_response = async {
         let fleet = &cache.fleet(&snapshot).await?;
         let incidents = &summarize(unresolved, &fleet.problems);
@@ -202,53 +203,38 @@ pub(super) struct InstanceFilter {
 }
 
 impl InstanceFilter {
-    /// Whether an instance passes the `uuid` and `affected` filters. `host` is applied by reading only that host.
-    fn matches(&self, detailed: &DetailedInstance<'_>) -> bool {
-        let uuid = &detailed.instance.uuid;
-        let uuid_matches = self.uuid.as_ref().is_none_or(|wanted| uuid == wanted);
-        let affected_matches = self
-            .affected
-            .is_none_or(|wanted| detailed.affected == wanted);
-        uuid_matches && affected_matches
-    }
-
-    /// Returns the hosts that must be read to list this page of instances.
-    fn hosts_to_read<'a>(
-        &'a self,
+    /// Chooses the page's instances by the snapshot, so that only they are read.
+    fn candidates<'a>(
+        &self,
         snapshot: &'a FleetSnapshot,
         page: &Pagination,
-    ) -> Result<BTreeSet<&'a str>, ApiError> {
+    ) -> Result<InstancePage<'a>, ApiError> {
+        let mut hosts = None;
         if let Some(name) = &self.host {
-            let host = snapshot
-                .view
-                .host_name(name)
-                .map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
-            return Ok(BTreeSet::from([host]));
+            let host = snapshot.view.host_name(name);
+            let host =
+                host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
+            hosts = Some(BTreeSet::from([host]));
+        } else if self.affected == Some(true) {
+            hosts = Some(hosts_with_affected_instances(snapshot));
         }
-        if let Some(uuid) = &self.uuid {
-            return Ok(snapshot.index.hosts_of(uuid));
-        }
-        if self.affected == Some(true) {
-            return Ok(hosts_with_affected_instances(snapshot));
-        }
-        let count = self.instances_to_read(snapshot, page);
-        Ok(snapshot.index.hosts_of_page(&page.after, count))
-    }
-
-    /// Returns how many instances must be read so that the page is still full after filtering.
-    fn instances_to_read(&self, snapshot: &FleetSnapshot, page: &Pagination) -> usize {
-        let Some(limit) = page.limit.and_then(|limit| usize::try_from(limit).ok()) else {
-            return usize::MAX;
+        let is_wanted = |host: &str, uuid: &str| {
+            hosts.as_ref().is_none_or(|hosts| hosts.contains(host))
+                && self.uuid.as_deref().is_none_or(|wanted| uuid == wanted)
+                && self
+                    .affected
+                    .is_none_or(|wanted| is_affected(snapshot, host, uuid) == wanted)
         };
-        // Read twice as many as requested, in case some were deleted after the snapshot listed them.
-        let with_reserve = limit.saturating_mul(2);
-        if self.affected == Some(false) {
-            // The filter drops the affected instances, and in the worst case all of them fall on this page.
-            with_reserve.saturating_add(count_affected_instances(snapshot))
-        } else {
-            with_reserve
-        }
+        let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
+        Ok(snapshot
+            .index
+            .page(&page.after, limit.unwrap_or(usize::MAX), is_wanted))
     }
+}
+
+fn is_affected(snapshot: &FleetSnapshot, host: &str, uuid: &str) -> bool {
+    let details = snapshot.view.host_details.get(host);
+    details.is_some_and(|details| details.is_affected(uuid))
 }
 
 /// Returns the hosts that have an instance on failed storage.
@@ -262,13 +248,6 @@ fn hosts_with_affected_instances(snapshot: &FleetSnapshot) -> BTreeSet<&str> {
     names
 }
 
-fn count_affected_instances(snapshot: &FleetSnapshot) -> usize {
-    let all_details = snapshot.view.host_details.values();
-    all_details
-        .map(|details| details.impact.affected_instances.len())
-        .sum()
-}
-
 /// An instance on one host, with the state of its storage.
 #[derive(Debug, Serialize, ToSchema)]
 struct DetailedInstance<'a> {
@@ -276,14 +255,6 @@ struct DetailedInstance<'a> {
     instance: &'a PlacedInstanceView,
     /// Whether the instance depends on failed storage. If so, it is also listed in the host's `affected_instances`.
     affected: bool,
-}
-
-impl<'a> DetailedInstance<'a> {
-    fn new(status: &FleetView, instance: &'a PlacedInstanceView) -> Self {
-        let details = status.host_details.get(&instance.host);
-        let affected = details.is_some_and(|details| details.is_affected(&instance.uuid));
-        DetailedInstance { instance, affected }
-    }
 }
 
 /// List instances and the hosts that report them, sorted by UUID.
@@ -306,15 +277,21 @@ pub(super) async fn instances(
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
     let build_response = async {
-        let hosts = filter.hosts_to_read(&snapshot, &page)?;
-        let status = cache.hosts(&snapshot, &hosts).await?;
-        let matching: Vec<_> = status
-            .instances
+        let candidates = filter.candidates(&snapshot, &page)?;
+        let instances = cache.instances(&snapshot, &candidates).await?;
+        let matching: Vec<_> = instances
             .iter()
-            .map(|instance| DetailedInstance::new(&status, instance))
-            .filter(|detailed| filter.matches(detailed))
+            .map(|instance| DetailedInstance {
+                instance,
+                affected: is_affected(&snapshot, &instance.host, &instance.uuid),
+            })
+            .filter(|detailed| {
+                filter
+                    .affected
+                    .is_none_or(|wanted| detailed.affected == wanted)
+            })
             .collect();
-        block_in_place(|| json(&page.select(&matching, |detailed| &detailed.instance.uuid)))
+        block_in_place(|| json(&matching))
     };
     with_etag(snapshot.full_fingerprint, &headers, build_response).await
 }

@@ -17,18 +17,19 @@ use ha_db::{Database, StoreError, key_users};
 use ha_model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
 use ha_status::i18n::Language;
 use ha_status::{
-    Contested, Event, EventKind, FleetView, HostDetails, HostView, InstanceIndex, Problem,
-    ProblemGroup, Selection,
+    Contested, Event, FleetView, HostDetails, HostView, InstanceIndex, InstancePage,
+    PlacedInstanceView, Problem, ProblemGroup, Selection,
 };
 use ha_support::clock;
-use ha_support::log::Chain;
+use ha_support::log::{Chain, warn_of_query};
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use super::coverage_cache::CoverageCache;
 use super::failover_cache::FailoverCache;
-use super::tracker::{CHUNK_HOSTS, Overview, Tracker};
+use super::tracker::{Overview, Tracker};
+use crate::fleet_status::{self, CHUNK_HOSTS};
 
 /// The pause between two polls for changes.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -46,6 +47,8 @@ const SAMPLES_MAX: usize = 20_000;
 /// The possible values of n when only every n-th sample is read. Each poll stores the same meters in the same order, so
 /// a step that is a multiple of their number would pick the same meter every time. Primes make that unlikely.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
+/// How many instances are read at once from hosts that each contribute only a few.
+const CHUNK_INSTANCES: usize = 2000;
 /// The stride that skips no sample.
 const EVERY_SAMPLE: i64 = 1;
 /// How long the fleet page waits for a full snapshot before it falls back to a partial one.
@@ -254,6 +257,26 @@ impl SnapshotCache {
         self.read_agents(snapshot, &agents, build_status).await
     }
 
+    /// Reads the instances of a page.
+    pub(super) async fn instances(
+        &self,
+        snapshot: &FleetSnapshot,
+        page: &InstancePage<'_>,
+    ) -> Result<Vec<PlacedInstanceView>, Arc<str>> {
+        let database = self.request_database().await?;
+        let mut instances = Vec::new();
+        let chunk_hosts = CHUNK_HOSTS.max(page.agents.len() * CHUNK_INSTANCES / page.count.max(1));
+        for agents in page.agents.chunks(chunk_hosts) {
+            let rows = database.instances_of(agents, page.uuids.clone()).await;
+            instances.extend(ha_status::instances_in(
+                &describe_if_error(rows)?,
+                &snapshot.contested,
+            ));
+        }
+        instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
+        Ok(instances)
+    }
+
     /// Reads the current status of the whole fleet, with all instances.
     pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetView, Arc<str>> {
         let agents = snapshot.index.agents(|_| true);
@@ -274,18 +297,9 @@ impl SnapshotCache {
         } else {
             None
         };
-        let mut selection = Selection::new(snapshot.view.now);
         let database = self.request_database().await?;
-        if agents.is_empty() {
-            // Run one query with an empty list to get the current time and the collectors.
-            let rows = describe_if_error(database.fleet_of(&[]).await)?;
-            selection.add(&rows, &snapshot.contested);
-        }
-        for names in agents.chunks(CHUNK_HOSTS) {
-            let rows = describe_if_error(database.fleet_of(names).await)?;
-            selection.add(&rows, &snapshot.contested);
-        }
-        let liveness = describe_if_error(database.liveness().await)?;
+        let read = fleet_status::read_agents(database, agents, &snapshot.contested);
+        let (selection, liveness) = describe_if_error(read.await)?;
         Ok(block_in_place(|| build_status(selection, liveness)))
     }
 
@@ -323,12 +337,7 @@ impl SnapshotCache {
             &notifications,
         );
         // The details of a storage loss need the host's instances, which the snapshot lacks.
-        let lost_hosts: BTreeSet<&str> = events
-            .iter()
-            .filter(|event| event.kind == EventKind::StorageLost)
-            .flat_map(|event| &event.hosts)
-            .map(String::as_str)
-            .collect();
+        let lost_hosts = ha_status::hosts_that_lost_storage(&events);
         if !lost_hosts.is_empty() {
             let hosts = self.hosts(snapshot, &lost_hosts).await?;
             let (_, range_end) = range;
@@ -417,6 +426,7 @@ fn describe_if_error<T>(result: Result<T, StoreError>) -> Result<T, Arc<str>> {
 }
 
 fn describe_error(error: &StoreError) -> Arc<str> {
+    warn_of_query(error);
     Chain(error).to_string().into()
 }
 

@@ -16,7 +16,6 @@ use ha_support::log::Chain;
 use ha_support::text::{age, counted};
 
 use super::Controller;
-use crate::fleet_status;
 
 /// Warning threshold for the total duration of the five short status queries. A slower database delays every batch that
 /// the collector writes.
@@ -152,20 +151,19 @@ fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Finding {
 /// Runs the fleet checks on the status in the database.
 async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Finding> {
     let trust = &controller.settings.collector.trust;
-    let read = async {
-        let status = fleet_status::read(database).await?;
-        let clocks = database.clocks_in_history().await?;
-        Ok::<_, StoreError>((status, clocks))
-    };
-    let (status, clocks) = match read.await {
-        Ok(read) => read,
-        Err(error) => return vec![Code::hosts_unchecked.found(Chain(&error).to_string())],
+    let (status, clocks) = tokio::join!(controller.fleet(), database.clocks_in_history());
+    let unchecked =
+        |error: &StoreError| vec![Code::hosts_unchecked.found(Chain(error).to_string())];
+    let (status, clocks) = match (status, clocks) {
+        (Ok(status), Ok(clocks)) => (status, clocks),
+        (Err(error), _) => return unchecked(error),
+        (_, Err(error)) => return unchecked(&error),
     };
     let keys_file = trust.host_keys_file.as_deref();
     // The key checks report a file that cannot be read.
     let key_ring = keys_file.and_then(|path| keys::ring(path).ok());
     let mut findings = diagnose(
-        &status,
+        status,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
@@ -174,7 +172,7 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Findin
             has_auto: controller.settings.decider.has_auto(),
         },
     );
-    findings.extend(judge_maintenance(&status));
+    findings.extend(judge_maintenance(status));
     findings
 }
 

@@ -88,7 +88,7 @@ async fn read_stored_state(
 ) -> (Option<&FleetView>, BTreeMap<String, HostRecord>) {
     let read = async { tokio::join!(controller.fleet(), read_host_records(controller)) };
     match tokio::time::timeout_at(deadline, read).await {
-        Ok((fleet, records)) => (fleet, records.unwrap_or_default()),
+        Ok((fleet, records)) => (fleet.ok(), records.unwrap_or_default()),
         Err(_) => (None, BTreeMap::new()),
     }
 }

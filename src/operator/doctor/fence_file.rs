@@ -79,8 +79,8 @@ fn check_loaded(controller: &Controller, path: &Path, file: &DevicesFile, findin
     }
     findings.extend(controller.runtime.block_on(check_fence_agents(file)));
     match controller.runtime.block_on(controller.fleet()) {
-        Some(fleet) => findings.extend(check_host_entries(file, fleet)),
-        None => findings.add(Code::devices_hosts_unchecked.found("the hosts could not be read")),
+        Ok(fleet) => findings.extend(check_host_entries(file, fleet)),
+        Err(_) => findings.add(Code::devices_hosts_unchecked.found("the hosts could not be read")),
     }
 }
 

@@ -75,7 +75,7 @@ struct Controller {
     /// It starts from the configuration, and `decider::check` updates it once it has read the running deciders.
     is_failover_enabled: AtomicBool,
     /// The cached result of [`Controller::fleet`].
-    fleet: OnceCell<Option<FleetView>>,
+    fleet: OnceCell<Result<FleetView, StoreError>>,
 }
 
 impl Controller {
@@ -96,14 +96,12 @@ impl Controller {
     }
 
     /// Returns the fleet's status, which is read once. If it cannot be read, the database check reports why.
-    async fn fleet(&self) -> Option<&FleetView> {
+    async fn fleet(&self) -> Result<&FleetView, &StoreError> {
         let read = async || {
-            let database = Database::open_read_only(&self.settings.database.connection)
-                .await
-                .ok()?;
+            let database = Database::open_read_only(&self.settings.database.connection).await?;
             let status = fleet_status::read(&database).await;
             database.close().await;
-            status.ok()
+            status
         };
         self.fleet.get_or_init(read).await.as_ref()
     }

@@ -46,6 +46,16 @@ pub fn add_storage_details(
     }
 }
 
+/// Returns the hosts whose instances [`add_storage_details`] needs.
+pub fn hosts_that_lost_storage(events: &[Event]) -> BTreeSet<&str> {
+    events
+        .iter()
+        .filter(|event| event.kind == EventKind::StorageLost)
+        .flat_map(|event| &event.hosts)
+        .map(String::as_str)
+        .collect()
+}
+
 /// Names the failed probes and the affected instances of a storage loss.
 fn detail_storage_loss(
     language: Language,

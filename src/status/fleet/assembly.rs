@@ -12,12 +12,12 @@ use ha_model::{Fleet, HostNames, LivenessRows, Resolved, UtcTime};
 use ha_support::text::printable;
 
 use super::agent::AgentStatus;
-use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
 use super::details::{Details, set_liveness};
 use super::identity::{AmbiguousHost, match_names};
 use super::rows::{HostRows, group_by_reporter};
 use super::snapshot::FleetView;
+use super::summary::Contested;
 use super::view::{CollectorView, OutsideView, PlacedInstanceView};
 use crate::problems::detection::problems;
 use crate::text::i18n::Language;
@@ -65,9 +65,7 @@ impl FleetView {
 /// Builds the status without liveness and problems.
 fn build_without_problems(fleet: &Fleet) -> FleetView {
     let hosts = group_by_reporter(fleet);
-    // A claim is a host's report that it runs an instance. An instance is contested if two hosts ran it at once.
-    let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
-    let contested = Duplicates::among(claims.iter()).contested;
+    let Contested(contested) = Contested::in_fleet(fleet);
     let agents = hosts.into_iter().map(|(name, mut rows)| {
         rows.mark_contested(&contested);
         (name, AgentStatus::with_instances(&rows))

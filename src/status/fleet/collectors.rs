@@ -292,6 +292,7 @@ mod tests {
             collector: "c".to_owned(),
         };
         let fleet = Fleet {
+            counted: Default::default(),
             now: UtcTime::from_unix_micros(0),
             reporters: hosts.into_iter().map(reporter).collect(),
             states: states.to_vec(),

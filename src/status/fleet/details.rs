@@ -243,6 +243,15 @@ pub(super) fn set_liveness(details: &mut Details, rows: LivenessRows) {
     }
 }
 
+/// The details that a host's liveness alone gives.
+impl From<LivenessRow> for HostDetails {
+    fn from(row: LivenessRow) -> Self {
+        let mut details = HostDetails::default();
+        details.copy_liveness_row(row);
+        details
+    }
+}
+
 /// Appends the names of these hosts' affected instances to `words`, a sentence that describes the hosts.
 pub(crate) fn append_affected(
     language: Language,

@@ -5,9 +5,10 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
+use std::ops::{Range, RangeInclusive};
+use std::sync::{Arc, OnceLock};
 
 use ha_model::{Place, meters};
 use ha_support::text::printable;
@@ -16,7 +17,29 @@ use super::rows::{HostRows, is_valid, metadata_text, metadata_texts};
 
 /// The instances of all agents.
 #[derive(Debug, Default)]
-pub struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
+pub struct InstanceIndex {
+    agents: Vec<Arc<AgentIndex>>,
+    /// Every instance, in the order of the UUIDs. It is built when the first page is requested.
+    sorted: OnceLock<Vec<Position>>,
+}
+
+/// Where an instance is in the index.
+#[derive(Debug)]
+struct Position {
+    agent: usize,
+    has_departed: bool,
+    /// The UUID's bytes in the agent's list.
+    uuid: Range<usize>,
+}
+
+/// The agents and the UUIDs that hold one page of instances.
+#[derive(Debug)]
+pub struct InstancePage<'a> {
+    /// The agents' names in the database, sorted.
+    pub agents: Vec<String>,
+    pub uuids: RangeInclusive<&'a str>,
+    pub count: usize,
+}
 
 /// The instances of one agent. To save memory, each list is a single string with one line per instance. Sanitised
 /// strings contain no line breaks.
@@ -82,8 +105,12 @@ impl AgentIndex {
         }
     }
 
-    fn all_uuids(&self) -> impl Iterator<Item = &str> {
-        self.uuids.lines().chain(self.departed_uuids.lines())
+    fn list(&self, has_departed: bool) -> &str {
+        if has_departed {
+            &self.departed_uuids
+        } else {
+            &self.uuids
+        }
     }
 }
 
@@ -93,6 +120,11 @@ fn push_line(list: &mut String, line: &str) {
 }
 
 impl InstanceIndex {
+    pub(super) fn new(agents: Vec<Arc<AgentIndex>>) -> Self {
+        let sorted = OnceLock::new();
+        InstanceIndex { agents, sorted }
+    }
+
     /// The hosts that have an instance with this UUID, or with this lower-case text in its name.
     pub fn search(&self, text: &str) -> BTreeSet<&str> {
         // An empty text would match every host, and a line break could match across two names.
@@ -104,30 +136,68 @@ impl InstanceIndex {
         })
     }
 
-    /// The hosts that have or once had this instance.
-    pub fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
-        self.hosts_where(|index| index.all_uuids().any(|indexed| indexed == uuid))
+    /// Finds the first `limit` instances after the UUID `after` for which `is_wanted(host, uuid)` holds. The entries of
+    /// an instance that has been on several hosts stay on one page.
+    pub fn page(
+        &self,
+        after: &str,
+        limit: usize,
+        is_wanted: impl Fn(&str, &str) -> bool,
+    ) -> InstancePage<'_> {
+        let sorted = self.sorted.get_or_init(|| self.sort());
+        let start = sorted.partition_point(|position| self.uuid_at(position) <= after);
+        let mut agents = BTreeSet::new();
+        let mut uuids: Vec<&str> = Vec::new();
+        for position in sorted.get(start..).unwrap_or_default() {
+            let uuid = self.uuid_at(position);
+            if uuids.len() >= limit && uuids.last() != Some(&uuid) {
+                break;
+            }
+            if let Some(index) = self.agents.get(position.agent)
+                && is_wanted(&index.host, uuid)
+            {
+                agents.insert(&index.agent);
+                uuids.push(uuid);
+            }
+        }
+        let first = uuids.first().copied().unwrap_or_default();
+        InstancePage {
+            agents: agents.into_iter().cloned().collect(),
+            uuids: first..=uuids.last().copied().unwrap_or_default(),
+            count: uuids.len(),
+        }
     }
 
-    /// The hosts needed for one page of the instance list, which is sorted by UUID. The page holds the first `count`
-    /// UUIDs that follow `after`. For the first page, `after` is empty.
-    pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
-        let is_after_start = |uuid: &&str| after.is_empty() || *uuid > after;
-        let all_uuids = self.0.iter().flat_map(|index| index.all_uuids());
-        let Some(page_end) = largest_on_page(count, all_uuids.filter(is_after_start)) else {
-            return BTreeSet::new();
-        };
-        self.hosts_where(|index| {
-            index
-                .all_uuids()
-                .filter(is_after_start)
-                .any(|uuid| uuid <= page_end)
-        })
+    fn sort(&self) -> Vec<Position> {
+        let mut positions = Vec::new();
+        for (agent, index) in self.agents.iter().enumerate() {
+            for has_departed in [false, true] {
+                let mut start = 0;
+                for (end, _) in index.list(has_departed).match_indices('\n') {
+                    let uuid = start..end;
+                    positions.push(Position {
+                        agent,
+                        has_departed,
+                        uuid,
+                    });
+                    start = end + 1;
+                }
+            }
+        }
+        positions.sort_unstable_by_key(|position| self.uuid_at(position));
+        positions
+    }
+
+    fn uuid_at(&self, position: &Position) -> &str {
+        let index = self.agents.get(position.agent);
+        index
+            .and_then(|index| index.list(position.has_departed).get(position.uuid.clone()))
+            .unwrap_or_default()
     }
 
     /// Returns the database names of the agents on the selected hosts, sorted.
     pub fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
-        self.0
+        self.agents
             .iter()
             .filter(|index| is_chosen(&index.host))
             .map(|index| index.agent.clone())
@@ -146,33 +216,17 @@ impl InstanceIndex {
 
     fn combine_digests(&self, digest_of: fn(&AgentIndex) -> u64) -> u64 {
         let mut hasher = DefaultHasher::new();
-        for index in &self.0 {
+        for index in &self.agents {
             digest_of(index).hash(&mut hasher);
         }
         hasher.finish()
     }
 
     fn hosts_where(&self, is_chosen: impl Fn(&AgentIndex) -> bool) -> BTreeSet<&str> {
-        self.0
+        self.agents
             .iter()
             .filter(|index| is_chosen(index))
             .map(|index| index.host.as_str())
             .collect()
     }
-}
-
-/// Returns the largest UUID on a page that holds the `count` smallest ones, without sorting them all.
-fn largest_on_page<'a>(count: usize, uuids: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // This max-heap keeps the `count` smallest UUIDs so far.
-    let mut smallest = BinaryHeap::new();
-    for uuid in uuids {
-        if smallest.len() < count {
-            smallest.push(uuid);
-        } else if let Some(mut largest) = smallest.peek_mut()
-            && uuid < *largest
-        {
-            *largest = uuid;
-        }
-    }
-    smallest.pop()
 }

@@ -64,6 +64,11 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
     let states = present
         .iter()
         .map(|row| state_name(row.volume).unwrap_or("unknown"));
+    let mut by_state = tally(states.map(str::to_owned));
+    for (code, count) in rows.counted.into_iter().flatten() {
+        let state = instance_state_name(*code).unwrap_or("unknown");
+        *by_state.entry(state.to_owned()).or_default() += count;
+    }
     let mut troubled: Vec<InstanceView> = present
         .iter()
         .filter(|row| fault_of(rows, row).is_some())
@@ -82,8 +87,8 @@ pub(super) fn instances_view(rows: &HostRows<'_>) -> Option<InstancesView> {
         .find(|round| (round.epoch, round.seq) == recency(latest));
     let last_complete_poll = rows.rounds.iter().rfind(|round| round.missing == 0);
     Some(InstancesView {
-        there: present.len(),
-        by_state: tally(states.map(str::to_owned)),
+        there: by_state.values().sum(),
+        by_state,
         troubled,
         unconfirmed: unconfirmed
             .iter()

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{
-    Fleet, GatewayStatus, Meter, PathRow, ReporterRow, RoundRow, StateRow, UtcTime, Value,
-    may_be_host,
+    Fleet, GatewayStatus, InstanceCounts, Meter, PathRow, ReporterRow, RoundRow, StateRow, UtcTime,
+    Value, may_be_host,
 };
 use ha_support::text::printable;
 
@@ -34,6 +34,8 @@ pub(super) struct HostRows<'a> {
     pub(crate) rounds: Vec<&'a RoundRow>,
     /// The agent's record, which holds its epoch and its latest contact with a collector.
     pub(crate) agent_record: Option<&'a ReporterRow>,
+    /// The instances that were counted instead of being read into `states`.
+    pub(super) counted: Option<&'a InstanceCounts>,
     /// The UUIDs of the host's instances that are also active on another host.
     pub(super) on_two_hosts: BTreeSet<&'a str>,
 }
@@ -48,6 +50,7 @@ impl<'a> HostRows<'a> {
             paths: Vec::new(),
             rounds: Vec::new(),
             agent_record: None,
+            counted: None,
             on_two_hosts: BTreeSet::new(),
         }
     }
@@ -119,6 +122,7 @@ pub(super) fn group_by_reporter(fleet: &Fleet) -> BTreeMap<&str, HostRows<'_>> {
     for row in &fleet.reporters {
         if let Some(rows) = hosts.get_mut(row.reporter.as_str()) {
             rows.agent_record = Some(row);
+            rows.counted = fleet.counted.get(&row.reporter);
         }
     }
     hosts

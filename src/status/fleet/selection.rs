@@ -13,10 +13,11 @@ use super::agent::AgentStatus;
 use super::assembly::assemble;
 use super::collectors::{Contact, collector_views};
 use super::details::set_liveness;
+use super::instances::placed_instances;
 use super::rows::group_by_reporter;
 use super::snapshot::FleetView;
 use super::summary::Contested;
-use super::view::HostView;
+use super::view::{HostView, PlacedInstanceView};
 
 /// Accumulates the agents read so far.
 #[derive(Debug)]
@@ -121,6 +122,16 @@ impl Selection {
             collectors,
         )
     }
+}
+
+/// Lists the instances in rows that need hold nothing else.
+pub fn instances_in(fleet: &Fleet, contested: &Contested) -> Vec<PlacedInstanceView> {
+    let mut instances = Vec::new();
+    for mut rows in group_by_reporter(fleet).into_values() {
+        rows.mark_contested(&contested.0);
+        instances.extend(placed_instances(&rows));
+    }
+    instances
 }
 
 /// Returns the views of the named hosts, in the order of `earlier`. Each is the host's fresh view with its earlier

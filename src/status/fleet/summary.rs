@@ -16,7 +16,7 @@ use super::assembly::assemble;
 use super::claims::{Claim, Duplicates, InstanceKeys};
 use super::collectors::{Contact, collector_views};
 use super::instance_index::{AgentIndex, InstanceIndex};
-use super::rows::group_by_reporter;
+use super::rows::{HostRows, group_by_reporter};
 use super::snapshot::FleetView;
 use super::view::HostView;
 
@@ -132,7 +132,7 @@ impl FleetSummary {
             .agents
             .values()
             .map(|summary| Arc::clone(&summary.index));
-        InstanceIndex(indexes.collect())
+        InstanceIndex::new(indexes.collect())
     }
 
     /// The fleet status at `now`, without `instances` and the hosts' `disks` and `residents`.
@@ -170,6 +170,15 @@ fn update_last_seen(host: &mut HostView, agent: &ReporterRow) {
 /// The instances that are active on two hosts. Detecting them needs the rows of all hosts.
 #[derive(Debug, Default)]
 pub struct Contested(pub(super) InstanceKeys);
+
+impl Contested {
+    /// Finds them in rows that include every instance which two hosts report.
+    pub fn in_fleet(fleet: &Fleet) -> Self {
+        let hosts = group_by_reporter(fleet);
+        let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
+        Contested(Duplicates::among(claims.iter()).contested)
+    }
+}
 
 impl AgentSummary {
     /// Advances all ages, so that they are relative to `now`.

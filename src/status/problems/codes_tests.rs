@@ -41,6 +41,7 @@ fn each_fault_of_a_gateway_has_its_own_code_and_remedy_although_the_names_overla
         )
     };
     let fleet = Fleet {
+        counted: Default::default(),
         now: UtcTime::from_unix_micros(0),
         states: vec![
             row(&meters::HEARTBEAT.name, "", 1.0, ReadingStatus::Up),

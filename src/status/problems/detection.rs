@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::Name;
 use ha_model::{Liveness, UnknownReason, UtcTime, meters};
 
 use super::codes::ProblemCode;
@@ -464,7 +465,7 @@ impl<'a> ProblemListBuilder<'a> {
         for same_fault in instances.troubled.chunk_by(|a, b| a.trouble == b.trouble) {
             let names = same_fault
                 .iter()
-                .map(|instance| instance.name.as_ref().unwrap_or(&instance.uuid).clone());
+                .map(|instance| Name(instance.name.as_ref().unwrap_or(&instance.uuid)).to_string());
             // Name one instance and count the others.
             let evidence = self.language.short_list(names, 1);
             let longest_seconds = same_fault
@@ -792,6 +793,7 @@ mod tests {
             },
         };
         let fleet = Fleet {
+            counted: Default::default(),
             now: UtcTime::from_unix_micros(0),
             states: Vec::new(),
             paths: Vec::new(),

@@ -24,10 +24,7 @@ use ha_status::{Contested, FleetSummary, FleetView, InstanceIndex};
 use ha_support::clock;
 
 use self::schedule::{Priority, REFRESH_PERIOD_MAX, Schedule};
-
-/// Number of hosts read per transaction. A transaction of this size takes about 50 ms, so it does not delay SQLite's
-/// checkpoints.
-pub(super) const CHUNK_HOSTS: usize = 64;
+use crate::fleet_status::CHUNK_HOSTS;
 
 /// Pause between reads of the roster (the list of agents), per host in the fleet. Scaling the pause with the fleet
 /// keeps the cost of these reads at about 2% of a core.
