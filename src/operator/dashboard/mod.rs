@@ -8,6 +8,7 @@ mod access;
 mod api;
 mod api_response;
 mod axis;
+mod backpressure;
 mod chart;
 mod context;
 mod coverage;
