@@ -1,7 +1,7 @@
 """Looks at the dashboard with a real browser, for tests/system/operator/dashboard.rs.
 
 Opens an address and says `ready` when the words of the first argument after it are there. Then it waits, without loading the page again,
-until the words of the second are; at first it has the cursor in a field, which holds the page but not its title. Ends with an error if the browser complains of anything, or axe-core of any page.
+until the words of the second are; meanwhile, the cursor is in a field. Ends with an error if the browser complains of anything, or axe-core of any page.
 """
 import sys
 
@@ -26,9 +26,8 @@ with sync_playwright() as playwright:
     page.get_by_role("searchbox").focus()
     print("ready", flush=True)
     expect(page).not_to_have_title(title, timeout=LIMIT_MS)
-    expect(main).to_contain_text(before)
-    page.evaluate("document.activeElement.blur()")
     expect(main).to_contain_text(after, timeout=LIMIT_MS)
+    expect(page.get_by_role("searchbox")).to_be_focused()
     for colours, width in [("light", 1280), ("dark", 390)]:
         page.emulate_media(color_scheme=colours)
         page.set_viewport_size({"width": width, "height": 800})

@@ -11,11 +11,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::{Duration, Instant};
 
 use ha_decider_core::Preview;
+use ha_model::UtcTime;
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Journal, JournalError};
+use crate::journal::{Journal, JournalError, LEASE_DURATION};
 
 /// The kind and the name under which the journal stores the document.
 const KIND: &str = "previews";
@@ -131,10 +132,14 @@ async fn write_document(
     journal.publish(token, KIND, &changed, &removed).await
 }
 
-/// The published previews. They are out of date if the leader has stopped.
-pub async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalError> {
+/// The published previews, unless they are so old that their renewal is overdue. They are current only while there is a
+/// leader, which writes every change at once.
+pub async fn read(journal: &Journal, now: UtcTime) -> Result<Vec<LivePreview>, JournalError> {
     let document = journal.published_one(KIND, NAME).await?;
-    Ok(document.map(|(_, previews)| previews).unwrap_or_default())
+    let mut previews: Vec<LivePreview> = document.map(|(_, previews)| previews).unwrap_or_default();
+    let age_max = (PERIOD_MAX + LEASE_DURATION).as_secs_f64();
+    previews.retain(|live| now.seconds_since(live.preview.at).abs() < age_max);
+    Ok(previews)
 }
 
 /// Hashes the previews, leaving out the numbers that change every second, such as the remaining grace time. Previews

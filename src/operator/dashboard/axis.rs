@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use ha_model::UtcTime;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use super::layout::iso;
 
@@ -22,11 +21,9 @@ const TIME_BYTES: Range<usize> = 11..16;
 pub(super) type Period = (UtcTime, UtcTime);
 
 /// The time range that the charts cover, as selected by the `span` query parameter.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Span {
     #[default]
-    #[serde(rename = "5min")]
     FiveMinutes,
     Hour,
     Day,
@@ -41,6 +38,14 @@ impl Span {
         (Span::Day, "day", "range-day"),
         (Span::Week, "week", "range-week"),
     ];
+
+    /// Parses a query value. An empty one gives the default.
+    pub(super) fn parse(text: &str) -> Option<Span> {
+        let named = Span::ALL.into_iter().find(|(_, value, _)| *value == text);
+        named
+            .map(|(span, ..)| span)
+            .or(text.is_empty().then(Span::default))
+    }
 
     pub(super) fn seconds(self) -> f64 {
         match self {
@@ -85,7 +90,9 @@ impl TimeAxis {
         let width = (self.x(to) - self.x(from)).max(PERIOD_WIDTH_MIN);
         // A widened period at the right edge moves left, so that it stays within the chart.
         let left = self.x(from).min(100.0 - width);
-        html! { rect .(class) x=(percent(left)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }
+        // A period that lasts to the right edge has not ended.
+        let title = tooltip(from, (to < self.end).then_some(to), text);
+        html! { rect .(class) x=(percent(left)) width=(percent(width)) height="100%" { (title) } }
     }
 
     /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them to
@@ -123,6 +130,12 @@ pub(super) fn percent(value: f64) -> String {
 
 /// Renders a native SVG tooltip with the time followed by the text. The page's JavaScript replaces it with a tooltip
 /// that appears without delay.
-pub(super) fn tooltip(at: UtcTime, text: &str) -> Markup {
-    html! { title data-at=(iso(at)) { (at.to_second_text()) " UTC\n" (text) } }
+pub(super) fn tooltip(at: UtcTime, until: Option<UtcTime>, text: &str) -> Markup {
+    html! {
+        title data-at=(iso(at)) data-until=[until.map(iso)] {
+            (at.to_second_text())
+            @if let Some(until) = until { " – " (until.to_second_text()) }
+            " UTC\n" (text)
+        }
+    }
 }

@@ -226,7 +226,7 @@ impl GatewayCharts<'_> {
         html! {
             @for ((at, value), &[left, right]) in points.iter().zip(borders.array_windows()) {
                 g .sample {
-                    (tooltip(*at, &(scale.label)(*value)))
+                    (tooltip(*at, None, &(scale.label)(*value)))
                     rect x=(percent(left)) width=(percent(right - left)) height="100%" {}
                     circle cx=(percent(x(*at))) cy=(percent(scale.y(*value))) r="2.5" {}
                 }

@@ -88,7 +88,7 @@ fn render_query_form(cx: Context, query: &EventQuery) -> Markup {
         html! { label { (cx.text(label_key)) " " input name=(name) value=(value) placeholder=(placeholder); } }
     };
     html! {
-        form {
+        form #filter {
             (field("events-since", "since", &query.since, "24h"))
             (field("events-until", "until", &query.until, &cx.text("events-now")))
             (field("column-host", "host", &query.host, &cx.text("page-all")))
@@ -102,7 +102,7 @@ fn render_event_table(cx: Context, events: &[Event]) -> Markup {
     let rows = html! {
         @for event in events {
             tr {
-                th scope="row" { (timestamp(event.at)) }
+                th scope="row" { (layout::period(event.at, event.until)) }
                 td .wide { (event.words) }
                 td .wide { (render_host_links(cx, event)) }
             }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ha_decider::daemon::live::{self, LivePreview};
-use ha_decider::journal::{DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider};
+use ha_decider::journal::{DeciderStatus, Journal, JournalError, RunningDecider};
 use ha_decider_core::{Incident, Phase};
 use ha_model::{Secret, UtcTime};
 use ha_support::clock;
@@ -193,7 +193,7 @@ impl Failover {
             .iter()
             .any(|incident| incident.phase == Phase::Failed && !incident.is_alarm());
         if self.leader().is_some() && awaits_fence {
-            self.previews = read_current_previews(journal, self.now).await?;
+            self.previews = live::read(journal, self.now).await?;
         }
         Ok(())
     }
@@ -228,17 +228,6 @@ impl Failover {
         }
         hasher.finish()
     }
-}
-
-/// Reads the leader's previews. One that is older than the leader's lease is no longer being updated, and is dropped.
-async fn read_current_previews(
-    journal: &Journal,
-    now: UtcTime,
-) -> Result<Vec<LivePreview>, JournalError> {
-    let lease_seconds = LEASE_DURATION.as_secs_f64();
-    let mut previews = live::read(journal).await?;
-    previews.retain(|live| now.seconds_since(live.preview.at).abs() < lease_seconds);
-    Ok(previews)
 }
 
 /// Hashes a decider's role and status, but not the time at which it was last seen, which changes constantly.

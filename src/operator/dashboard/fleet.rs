@@ -134,7 +134,7 @@ fn heading_text(
             count = open_count
         );
     }
-    let has_problems = !snapshot.view.problems.is_empty();
+    let has_problems = !snapshot.view.problems.is_empty() || failover.is_err();
     let key = if is_blocked(failover) {
         "fleet-blocked"
     } else if !has_problems && host_count == 0 {
@@ -156,7 +156,7 @@ fn render_problem_groups(cx: Context, groups: &[ProblemGroup]) -> Markup {
                 @for group in groups {
                     li .urgent[group.is_urgent] {
                         (group_link(cx, group))
-                        details {
+                        details #(format!("advice-{}", url_encode(&code_name(group.code)))) {
                             summary { (cx.text("fleet-advice")) } p { (with_code(&group.code.remedy(cx.language))) }
                         }
                     }
@@ -273,7 +273,7 @@ fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup 
     let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
     let clusters = clusters.into_iter().map(|name| (name, name.to_owned()));
     html! {
-        form role="search" {
+        form #filter role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
             (render_dropdown(cx, "column-cluster", "cluster", clusters, &filter.cluster))
             (render_dropdown(cx, "column-state", "state", states.into_iter(), &filter.state))

@@ -110,13 +110,23 @@ fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Ma
 /// Renders list items for the host's maintenance, announced shutdown and identity.
 fn render_facts(cx: Context, details: &HostDetails) -> Markup {
     html! {
-        @for notice in details.notices(cx.language) { li .silent { (notice) } }
+        @for notice in details.notices(cx.language) { li .silent { (render_notice(details, &notice)) } }
         @if !details.addresses.is_empty() {
             li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) }
         }
         @if let Some(id) = &details.boot_id { li { (tr!(cx.language, "host-boot-id", id = id)) } }
         @if let Some(id) = &details.system_uuid { li { (tr!(cx.language, "host-system-uuid", id = id)) } }
     }
+}
+
+/// Renders a notice. The end of a maintenance becomes a time that the browser shows in its own zone.
+fn render_notice(details: &HostDetails, notice: &str) -> Markup {
+    if let Some(maintenance) = &details.maintenance
+        && let Some((before, after)) = notice.split_once(&layout::format_utc(maintenance.until))
+    {
+        return html! { (before) (layout::timestamp(maintenance.until)) (after) };
+    }
+    html! { (notice) }
 }
 
 fn render_gateway_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
@@ -345,7 +355,7 @@ fn render_readings(cx: Context, current: &FleetView, states: &[StateRow]) -> Mar
         "column-authentication",
     ];
     html! {
-        details {
+        details #readings {
             summary { (cx.text("host-all-readings")) }
             (table(cx, &cx.text("host-readings"), &columns, &rows))
         }

@@ -14,14 +14,19 @@ use axum::http::header::VARY;
 use axum::response::{IntoResponse, Response};
 use ha_model::UtcTime;
 use ha_status::{HostDetails, HostState, HostView};
-use ha_support::text::age;
+use ha_support::text::{age, sanitize, split_commands};
 use maud::{DOCTYPE, Markup, html};
 
 use super::context::Context;
 use super::snapshot::FleetSnapshot;
 
 pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
-pub(super) const SCRIPT: &str = include_str!("assets/live.js");
+/// The page's script, preceded by Idiomorph, which updates the parts of a page that have changed.
+pub(super) const SCRIPT: &str = concat!(
+    include_str!("assets/idiomorph-0.8.0.min.js"),
+    "\n",
+    include_str!("assets/live.js")
+);
 
 /// A hash of the static assets. It is part of their URLs, so that browsers don't use cached copies after an upgrade.
 static ASSET_VERSION: LazyLock<u64> =
@@ -69,6 +74,15 @@ pub(super) fn no_database(cx: Context, why: &str) -> Markup {
     render_document(cx, None, &cx.text("page-no-database"), &html! {}, &main)
 }
 
+/// Renders the page for a request that names no page, or has an invalid parameter.
+pub(super) fn bad_request(cx: Context, why: &str) -> Markup {
+    let main = html! {
+        h1 { (why) }
+        p { a href=(cx.url("")) { (cx.text("host-list-all")) } }
+    };
+    render_document(cx, None, why, &html! {}, &main)
+}
+
 /// Wraps `main` in the HTML document that all pages share. `clock` shows when the page's data was read.
 fn render_document(
     cx: Context,
@@ -92,19 +106,22 @@ fn render_document(
                 script src=(asset("live.js")) defer {}
             }
             body {
-                header {
-                    a .skip href="#main" { (cx.text("page-skip")) }
-                    a .name href=(cx.url("")) { "compute-ha" }
-                    nav {
-                        @for (path, title_key) in PAGES {
-                            @let is_active = active_path == Some(path);
-                            a href=(cx.url(path)) aria-current=[is_active.then_some("page")] { (cx.text(title_key)) }
+                p #stale role="alert" hidden data-title=(cx.text("page-stale-title")) { (cx.text("page-stale")) " " span {} }
+                div #page {
+                    header {
+                        a .skip href="#main" { (cx.text("page-skip")) }
+                        a .name href=(cx.url("")) { "compute-ha" }
+                        nav {
+                            @for (path, title_key) in PAGES {
+                                @let is_active = active_path == Some(path);
+                                a href=(cx.url(path)) aria-current=[is_active.then_some("page")] { (cx.text(title_key)) }
+                            }
                         }
+                        p #clock { (clock) }
                     }
-                    p #clock data-offline=(cx.text("page-offline")) data-paused=(cx.text("page-paused")) { (clock) }
+                    (cx.banner())
+                    main #main tabindex="-1" { (main) }
                 }
-                (cx.banner())
-                main #main tabindex="-1" { (main) }
             }
         }
     }
@@ -116,13 +133,18 @@ pub(super) fn iso(at: UtcTime) -> String {
 }
 
 /// Formats a time for display, to the second.
-fn format_utc(at: UtcTime) -> String {
+pub(super) fn format_utc(at: UtcTime) -> String {
     format!("{} UTC", at.to_second_text())
 }
 
 /// Renders a date and time as a `time` element.
 pub(super) fn timestamp(at: UtcTime) -> Markup {
     html! { time datetime=(iso(at)) data-moment { (format_utc(at)) } }
+}
+
+/// Renders when an event began and, if it has, when it ended.
+pub(super) fn period(at: UtcTime, until: Option<UtcTime>) -> Markup {
+    html! { (timestamp(at)) @if let Some(until) = until.filter(|until| *until > at) { " – " (timestamp(until)) } }
 }
 
 /// Renders a time of day, without the date.
@@ -195,8 +217,10 @@ pub(super) fn url_encode(text: &str) -> String {
 
 /// Renders a table that scrolls horizontally on narrow screens. `columns` are message keys.
 pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup) -> Markup {
+    // With an ID, a live update recognizes the table, and so leaves its scrolling alone.
+    let id = columns.join("_");
     html! {
-        div .table role="region" aria-label=(caption) tabindex="0" {
+        div .table #(id) role="region" aria-label=(caption) tabindex="0" {
             table {
                 caption { (caption) }
                 thead { tr { @for column in columns { th scope="col" { (cx.text(column)) } } } }
@@ -206,12 +230,12 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup)
     }
 }
 
-/// Renders a message, formatting the parts between backticks as code.
-pub(super) fn with_code(text: &str) -> Markup {
+/// Renders a message, with its commands as code.
+pub(super) fn with_code(message: &str) -> Markup {
     html! {
-        @for (index, part) in text.split('`').enumerate() {
-            // After a split at backticks, every second part was enclosed in them.
-            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        @for (prose, command) in split_commands(&sanitize(message)) {
+            (prose)
+            @if let Some(command) = command { code translate="no" { (command) } }
         }
     }
 }

@@ -6,16 +6,18 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use ha_model::{StateRow, UtcTime};
+use ha_model::{Resolved, StateRow, UtcTime};
 use ha_status::HostView;
+use ha_status::i18n::tr;
 use ha_status::identity::CLOCK_OFF_SECONDS;
+use ha_support::text::printable;
 use serde::Deserialize;
 
 use super::axis::{Span, TimeAxis};
 use super::context::Context;
 use super::events::EventQuery;
 use super::fleet::Filter;
-use super::layout::respond;
+use super::layout::{bad_request, respond};
 use super::series::{HostData, add_seconds};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
@@ -29,7 +31,7 @@ const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
 #[serde(default)]
 pub(super) struct HostQuery {
     /// How far back the history goes.
-    span: Span,
+    span: String,
 }
 
 pub(super) async fn fleet(
@@ -59,6 +61,14 @@ pub(super) async fn host(
     Query(query): Query<HostQuery>,
 ) -> Response {
     let page = async {
+        let Some(span) = Span::parse(&query.span) else {
+            let why = tr!(
+                cx.language,
+                "history-invalid-span",
+                text = printable(&query.span)
+            );
+            return Ok((StatusCode::BAD_REQUEST, bad_request(cx, &why)));
+        };
         let snapshot = cache.latest().await?;
         // The snapshot has no instances, so read this one host again in full. For an unknown name, the set stays empty.
         let mut names = BTreeSet::new();
@@ -69,7 +79,7 @@ pub(super) async fn host(
         let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
-        let history = read_history(cx, &cache, &snapshot, view, current.now, query.span).await?;
+        let history = read_history(cx, &cache, &snapshot, view, current.now, span).await?;
         let failover = cache.failover.latest_or_fallback().await;
         let page = host::page(cx, &snapshot, &failover, &current, view, &history);
         Ok((StatusCode::OK, page))
@@ -89,7 +99,13 @@ pub(super) async fn events(
         let listing = match (range, query.stored_host(&snapshot.view)) {
             (Ok(range), Ok(host)) => {
                 let events = cache.events(cx.language, &snapshot, range, host).await?;
-                Ok((range, events))
+                // A host that is not in the current state may still have events.
+                match host.filter(|host| snapshot.view.resolve(host) == Resolved::Unknown) {
+                    Some(host) if events.is_empty() => {
+                        Err(tr!(cx.language, "host-not-found", host = printable(host)))
+                    }
+                    _ => Ok((range, events)),
+                }
             }
             (Err(invalid_range), _) => Err(invalid_range),
             (_, Err(ambiguous)) => Err(ambiguous.to_string()),
@@ -105,6 +121,11 @@ pub(super) async fn pipeline(cx: Context, State(cache): State<Arc<SnapshotCache>
         Ok(pipeline::page(cx, &snapshot, &cache.key_users().await?))
     };
     respond(cx, page.await)
+}
+
+pub(super) async fn not_found(cx: Context) -> Response {
+    let page = bad_request(cx, &cx.text("page-not-found"));
+    respond(cx, Ok((StatusCode::NOT_FOUND, page)))
 }
 
 /// Reads the events, state changes and samples that the host page shows for the last `span`.

@@ -40,10 +40,17 @@ pub(super) fn page(
         .iter()
         .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))
         .collect();
+    let heading_key = if !problems.is_empty() {
+        "pipeline-degraded"
+    } else if snapshot.view.collectors.is_empty() {
+        "pipeline-no-collector"
+    } else if snapshot.view.hosts.is_empty() {
+        "pipeline-no-readings"
+    } else {
+        "pipeline-healthy"
+    };
     let main = html! {
-        h1 {
-            @if problems.is_empty() { (cx.text("pipeline-healthy")) } @else { (cx.text("pipeline-degraded")) }
-        }
+        h1 { (cx.text(heading_key)) }
         @if !problems.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for problem in problems { li .urgent[problem.urgent] { span { (problem.words) } } }

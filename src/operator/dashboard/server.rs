@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
 use ha_app::DaemonError;
@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -30,7 +31,7 @@ use tower_http::compression::CompressionLayer;
 use super::access::{self, Access, Peer};
 use super::context::Banner;
 use super::snapshot::SnapshotCache;
-use super::{api, coverage, failover, layout, live, pages, tls};
+use super::{api, backpressure, coverage, failover, layout, live, pages, tls};
 
 /// Maximum number of concurrent connections. Each open page may hold one connection, and additional clients must wait.
 /// The value stays well below the usual limit of 1,024 file descriptors.
@@ -39,6 +40,8 @@ const CONNECTIONS_MAX: usize = 768;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum lifetime of a connection. A page with live updates reconnects automatically.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(600);
+/// A connection is closed if its client takes none of a response for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(15);
 /// The pause after `accept` fails, for example when file descriptors run out.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -106,6 +109,8 @@ async fn accept_connections(
             tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
             continue;
         };
+        // If this fails, `CONNECTION_LIMIT` still applies.
+        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(STALL_LIMIT));
         // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
         let peer = Peer(peer.ip().to_canonical());
         let routes = routes.clone();
@@ -156,19 +161,13 @@ fn build_router(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) 
         .route("/events", get(pages::events))
         .route("/pipeline", get(pages::pipeline))
         .route("/live", get(live::changes))
-        .route("/v1/fleet", get(api::fleet))
-        .route("/v1/hosts", get(api::hosts))
-        .route("/v1/hosts/{host}", get(api::host))
-        .route("/v1/instances", get(api::instances))
-        .route("/v1/events", get(api::events))
-        .route("/v1/events/stream", get(api::follow_events))
-        .route("/v1/agents", get(api::agents))
-        .route("/v1/deciders", get(failover::api::deciders))
-        .route("/v1/incidents", get(failover::api::incidents))
-        .route("/v1/incidents/{id}", get(failover::api::incident))
-        .route("/v1/coverage", get(coverage::api::coverage))
-        .route("/v1/openapi.json", get(api::description))
+        // The pages are left out, so that clients of the API cannot hold them up.
+        .merge(api_routes().layer(middleware::from_fn(backpressure::limit)))
         .route("/readyz", get(serve_readiness))
+        .route("/hosts", get(async || Redirect::to("./")))
+        .route("/hosts/", get(async || Redirect::to("../")))
+        .route("/incidents/", get(async || Redirect::to("../incidents")))
+        .fallback(pages::not_found)
         .with_state(Arc::clone(cache))
         .merge(extra)
         .route(
@@ -183,6 +182,22 @@ fn build_router(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) 
         // A layer covers only the routes above it, so the liveness probe needs no credentials.
         .route("/healthz", get("ok\n"))
         .layer(CompressionLayer::new())
+}
+
+fn api_routes() -> Router<Arc<SnapshotCache>> {
+    Router::new()
+        .route("/v1/fleet", get(api::fleet))
+        .route("/v1/hosts", get(api::hosts))
+        .route("/v1/hosts/{host}", get(api::host))
+        .route("/v1/instances", get(api::instances))
+        .route("/v1/events", get(api::events))
+        .route("/v1/events/stream", get(api::follow_events))
+        .route("/v1/agents", get(api::agents))
+        .route("/v1/deciders", get(failover::api::deciders))
+        .route("/v1/incidents", get(failover::api::incidents))
+        .route("/v1/incidents/{id}", get(failover::api::incident))
+        .route("/v1/coverage", get(coverage::api::coverage))
+        .route("/v1/openapi.json", get(api::description))
 }
 
 /// Serves a static asset. Assets change only with the binary, so browsers may cache them for an hour.

@@ -13,7 +13,7 @@ use maud::{Markup, html};
 use super::axis::{Period, Span, TimeAxis};
 use super::chart::GatewayCharts;
 use super::context::Context;
-use super::layout::{natural_key, timestamp};
+use super::layout::{natural_key, period};
 use super::series::HostData;
 
 /// Maximum number of gateways that get charts on a host page. Gateways with outages take priority. The gateway table
@@ -60,7 +60,7 @@ impl History {
                 @if self.events.is_empty() {
                     p { (cx.text("history-no-events")) }
                 } @else {
-                    ul .events { @for event in &self.events { li { (timestamp(event.at)) " " (event.words) } } }
+                    ul .events { @for event in &self.events { li { (period(event.at, event.until)) " " (event.words) } } }
                 }
             }
         }

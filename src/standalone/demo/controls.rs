@@ -1,6 +1,6 @@
 //! Adds the demo's banner to the dashboard, and handles its buttons.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::extract::State;
@@ -8,8 +8,11 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::post;
 use ha_decider::journal::Journal;
+use ha_model::Argument;
 use ha_status::i18n::{Language, tr};
+use ha_support::text::split_commands;
 use maud::{Markup, html};
+use parking_lot::Mutex;
 
 use super::directory::Switches;
 use super::scenario::{self, FAIL_AFTER, FAILING_HOST, HOSTS};
@@ -24,6 +27,18 @@ const ACTIONS: [(&str, &str); 6] = [
     ("cut-all-storage", "demo-cut-all-storage"),
     ("repair", "demo-repair"),
 ];
+
+/// What the banner shows. A process runs only one demo.
+#[derive(Default)]
+pub(super) struct BannerState {
+    pub(super) config_file: String,
+    pub(super) has_first_host_failed: bool,
+    /// The host that was last acted on.
+    host: String,
+    drain_refusal: Option<String>,
+}
+
+pub(super) static BANNER: LazyLock<Mutex<BannerState>> = LazyLock::new(Mutex::default);
 
 /// What the buttons act on.
 #[derive(Clone)]
@@ -46,16 +61,27 @@ pub(super) fn routes(cloud: SharedCloud, switches: Switches, journal: Journal) -
 
 /// Renders the banner that explains the simulation and offers the fault buttons. `root` is the dashboard's URL.
 pub(super) fn banner(language: Language, root: &str) -> Markup {
-    let seconds = FAIL_AFTER.as_secs();
+    let state = BANNER.lock();
+    let file = Argument(&state.config_file).to_string();
+    let introduction = tr!(language, "demo-banner", file = file);
     html! {
         aside #demo aria-label=(language.text("demo-title")) {
             p {
                 strong { (language.text("demo-title")) } " "
-                (tr!(language, "demo-banner", host = FAILING_HOST, count = seconds))
+                @for (prose, command) in split_commands(&introduction) {
+                    (prose)
+                    @if let Some(command) = command { code { (command) } }
+                }
+                @if !state.has_first_host_failed {
+                    " " (tr!(language, "demo-failure-ahead", host = FAILING_HOST, count = FAIL_AFTER.as_secs()))
+                }
+                @if let Some(why) = &state.drain_refusal {
+                    " " strong { (tr!(language, "demo-drain-refused", why = why)) }
+                }
             }
             form method="post" action=(format!("{root}demo")) {
                 select name="host" aria-label=(language.text("demo-host")) {
-                    @for host in HOSTS { option { (host) } }
+                    @for host in HOSTS { option selected[host == state.host] { (host) } }
                 }
                 @for (action, label) in ACTIONS {
                     button name="action" value=(action) { (language.text(label)) }
@@ -81,6 +107,8 @@ async fn handle_button(
         switches,
         journal,
     } = controls;
+    BANNER.lock().host.clone_from(&host_name);
+    BANNER.lock().drain_refusal = None;
     let mut cloud = cloud.lock();
     match (action.as_str(), cloud.host_mut(&host_name)) {
         ("cut-storage", Some(host)) => host.has_storage_link = false,
@@ -92,7 +120,11 @@ async fn handle_button(
             }
         }
         ("drain", Some(host)) => {
-            tokio::spawn(scenario::drain(journal, host.name.clone()));
+            let drain = scenario::drain(journal, host.name.clone());
+            tokio::spawn(async move {
+                let refusal = drain.await;
+                BANNER.lock().drain_refusal = refusal;
+            });
         }
         ("cut-all-storage", _) => cloud.is_storage_down = true,
         ("repair", _) => cloud.repair(),

@@ -77,7 +77,12 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
         let decider = Decider::start(&decider_config)?;
         let hosts = start_hosts(&collector_config, secret, &cloud, directory.switches())?;
         tokio::spawn(dashboard.extended(button_routes, controls::banner).serve());
-        tokio::spawn(scenario::play(open_journal(&decider_config)?, cloud));
+        controls::BANNER.lock().config_file = directory.config_file().display().to_string();
+        let first_failure = scenario::play(open_journal(&decider_config)?, cloud);
+        tokio::spawn(async move {
+            first_failure.await;
+            controls::BANNER.lock().has_first_host_failed = true;
+        });
         print_hints(listen, &directory)?;
 
         tokio::select! {

@@ -70,8 +70,9 @@ pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
     tracing::warn!(host = FAILING_HOST, "simulating a storage link failure");
 }
 
-/// Orders a drain, as `compute-ha drain` does, and repeats the order for as long as it is pending.
-pub(super) async fn drain(journal: Arc<Journal>, host: String) {
+/// Orders a drain, as `compute-ha drain` does, and repeats the order for as long as it is pending. Returns why it was
+/// refused, if it was.
+pub(super) async fn drain(journal: Arc<Journal>, host: String) -> Option<String> {
     let order = Order::Drain(DrainOrder {
         host,
         moves_stopped: false,
@@ -80,11 +81,10 @@ pub(super) async fn drain(journal: Arc<Journal>, host: String) {
     loop {
         match submit_order(&journal, order.clone()).await {
             Ok(Response::Pending) => {}
-            Ok(Response::Refused(why)) => {
-                tracing::warn!("the drain was refused: {why}");
-                return;
-            }
-            _ => return,
+            Ok(Response::Refused(why)) => return Some(why),
+            Ok(Response::Drain(plan)) => return plan.problem,
+            Ok(_) => return None,
+            Err(error) => return Some(error.to_string()),
         }
     }
 }

@@ -233,7 +233,9 @@ page-events = Events
 page-pipeline = Pipeline
 page-as-of = As of
 demo-title = Demo.
-demo-banner = The hosts, their power and Nova are simulated; the collector, database, decider and dashboard are real. { $host } fails after { $count } s.
+demo-banner = The hosts, their power and Nova are simulated; the collector, database, decider and dashboard are real. Add `--config-file { $file }` to the suggested commands.
+demo-failure-ahead = { $host } fails after { $count } s.
+demo-drain-refused = The drain was refused: { $why }
 demo-host = Host
 demo-cut-storage = Cut its storage
 demo-cut-power = Cut its power
@@ -242,8 +244,9 @@ demo-drain = Drain it
 demo-cut-all-storage = Cut all storage
 demo-repair = Repair everything
 page-skip = Skip to content
-page-offline = Disconnected from the server.
-page-paused = Updates are paused while you type, select text or have a section expanded.
+page-stale = This page is out of date: the server does not answer. Its last update was at
+page-stale-title = Out of date
+page-not-found = Page not found
 page-problems = Problems
 page-apply = Apply
 page-all = all
@@ -406,11 +409,14 @@ events-none = No events in this time range:
 events-caption = Events, newest first
 events-more = and { $count } more
 events-invalid-time = invalid time "{ $text }": expected a time in UTC such as 2026-03-01 02:00, or an age such as 30min, 2h or 7d
+history-invalid-span = invalid span "{ $text }": expected 5min, hour, day or week
 events-reversed = invalid time range: the start is after the end
 
 ## Pipeline page
 
 pipeline-healthy = Readings are arriving normally
+pipeline-no-collector = No collector has written to this database
+pipeline-no-readings = No host has reported yet
 pipeline-degraded = Some readings are not arriving
 pipeline-hint = Each collector exports more metrics, by default at `http://127.0.0.1:9181/metrics` on its own host. `compute-ha quarantine list` shows messages that could not be stored, and `compute-ha doctor` runs further checks.
 pipeline-collectors = Collectors

@@ -1,5 +1,4 @@
 // Adds live updates, local times and chart tooltips. Without it, pages still work and reload every ten seconds.
-"use strict";
 
 // Relative to this script, so that it works below a proxy's sub-path.
 const LIVE_URL = new URL("live", document.currentScript.src);
@@ -10,6 +9,9 @@ const REFRESH_MS = 5000;
 // this, one of them was set.
 let ahead = Infinity;
 const SET_MS = 60000;
+// An answer that takes longer than the first makes the page say that it is old. After the second, it is asked for again.
+const STALE_MS = 3000;
+const GIVE_UP_MS = 20000;
 let asking = false;
 // Something has changed since it was asked for.
 let changed = false;
@@ -22,16 +24,21 @@ function age(seconds) {
   return Math.round(seconds / 86400) + " d";
 }
 
-function count() {
+// Writing the same text again would end a selection.
+function show(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+function count(root = document) {
   const now = Date.now() - ahead;
-  for (const time of document.querySelectorAll("time[data-age]")) {
-    time.textContent = age(Math.max(0, (now - Date.parse(time.dateTime)) / 1000));
+  for (const time of root.querySelectorAll("time[data-age]")) {
+    show(time, age(Math.max(0, (now - Date.parse(time.dateTime)) / 1000)));
   }
   const secondsUntil = end => Math.max(0, (Date.parse(end) - now) / 1000);
-  for (const time of document.querySelectorAll("time[data-countdown]")) {
-    time.textContent = Math.ceil(secondsUntil(time.dateTime)) + " s";
+  for (const time of root.querySelectorAll("time[data-countdown]")) {
+    show(time, Math.ceil(secondsUntil(time.dateTime)) + " s");
   }
-  for (const bar of document.querySelectorAll("progress[data-until]")) {
+  for (const bar of root.querySelectorAll("progress[data-until]")) {
     bar.value = secondsUntil(bar.dataset.until);
   }
 }
@@ -46,26 +53,26 @@ function local(time) {
 }
 
 // Times in the reader's own zone, with UTC behind them.
-function localise() {
-  const clock = document.querySelector("time[data-clock]");
+function localise(root) {
+  const clock = root.querySelector("time[data-clock]");
   if (clock) {
     const now = Date.now() - Date.parse(clock.dateTime);
     ahead = Math.abs(now - ahead) > SET_MS ? now : Math.min(ahead, now);
     clock.title = clock.textContent;
     clock.textContent = local(clock);
   }
-  for (const time of document.querySelectorAll("time[data-moment]")) {
+  for (const time of root.querySelectorAll("time[data-moment]")) {
     time.title = time.textContent;
     time.textContent = local(time);
   }
-  for (const time of document.querySelectorAll("time[data-age]")) {
+  for (const time of root.querySelectorAll("time[data-age]")) {
     time.title = local(time) + " (" + time.title + ")";
   }
-  for (const time of document.querySelectorAll("time[data-time]")) {
+  for (const time of root.querySelectorAll("time[data-time]")) {
     time.title = local(time) + " (" + time.title + ")";
     time.textContent = timeOfDay.format(new Date(time.dateTime));
   }
-  localiseCharts();
+  localiseCharts(root);
 }
 
 const hourAndMinute = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
@@ -76,23 +83,25 @@ const tickFormats = {
 };
 
 // Converts axis labels to local time and takes over the native tooltips, which appear late and never on touch screens.
-function localiseCharts() {
-  for (const tick of document.querySelectorAll("[data-tick]")) {
+function localiseCharts(root) {
+  for (const tick of root.querySelectorAll("[data-tick]")) {
     tick.textContent = tickFormats[tick.dataset.tick].format(new Date(tick.dataset.at));
   }
-  for (const title of document.querySelectorAll("title[data-at]")) {
+  for (const title of root.querySelectorAll("title[data-at]")) {
     // The first line is the time.
-    title.parentNode.dataset.tooltip = title.textContent.replace(/.*/, inWords.format(new Date(title.dataset.at)));
+    const times = [title.dataset.at, title.dataset.until].filter(Boolean).map(time => inWords.format(new Date(time)));
+    title.parentNode.dataset.tooltip = title.textContent.replace(/.*/, times.join(" – "));
     title.remove();
   }
-  showTooltip();
 }
 
 const tooltip = Object.assign(document.createElement("div"), { id: "tooltip", role: "tooltip", hidden: true });
 let pointer;
 
 function showTooltip() {
-  const target = pointer && document.elementFromPoint(pointer.x, pointer.y)?.closest("[data-tooltip]");
+  const layers = pointer ? document.elementsFromPoint(pointer.x, pointer.y) : [];
+  // The samples' hover areas cover an outage's band, so only a sample's own dot comes before it.
+  const target = (layers.find(layer => layer.matches("circle, rect.outage")) ?? layers[0])?.closest("[data-tooltip]");
   tooltip.hidden = !target;
   if (!target) return;
   tooltip.textContent = target.dataset.tooltip;
@@ -101,33 +110,44 @@ function showTooltip() {
   tooltip.style.top = Math.max(0, pointer.y - tooltip.offsetHeight / 2) + "px";
 }
 
-// Whoever types, copies a text or reads a list that is open keeps what he sees, and the page says that it is old.
-function isHeld(main) {
-  return !getSelection().isCollapsed || main.querySelector("input:focus, select:focus, details[open]") !== null;
+const stale = document.getElementById("stale");
+let title = document.title;
+
+function setStale(isStale) {
+  stale.hidden = !isStale;
+  stale.lastElementChild.textContent = document.querySelector("#clock time")?.textContent ?? "";
+  // All that a tab in the background shows.
+  document.title = isStale ? stale.dataset.title + " · " + title : title;
 }
+
+// What the reader has typed or opened stays as it is.
+const KEEP_INPUT = {
+  beforeNodeMorphed: node => node.nodeName !== "FORM",
+  beforeAttributeUpdated: name => name !== "open",
+};
 
 async function refresh() {
   if (asking) return;
   asking = true;
   const began = Date.now();
+  const overdue = setTimeout(setStale, STALE_MS, true);
   try {
-    const answer = await fetch(location.href);
-    const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-    const main = document.getElementById("main");
-    // All that a tab in the background shows.
-    document.title = page.title;
-    document.body.classList.remove("cut-off");
-    if (document.body.classList.toggle("held", isHeld(main))) return;
-    const focused = document.activeElement?.getAttribute("href");
-    main.innerHTML = page.getElementById("main").innerHTML;
-    document.getElementById("clock").innerHTML = page.getElementById("clock").innerHTML;
-    if (focused) main.querySelector(`a[href="${CSS.escape(focused)}"]`)?.focus();
-    localise();
-    count();
+    const answer = await fetch(location.href, { signal: AbortSignal.timeout(GIVE_UP_MS) });
+    const received = new DOMParser().parseFromString(await answer.text(), "text/html");
+    // A proxy's error page has no such element, which throws.
+    const page = received.getElementById("page");
+    localise(page);
+    count(page);
+    Idiomorph.morph(document.getElementById("page"), page, { callbacks: KEEP_INPUT });
+    title = received.title;
+    setStale(false);
+    showTooltip();
+    // A browser does not reconnect after an error page.
+    if (news?.readyState === EventSource.CLOSED) follow();
   } catch {
-    // The page says that it is old.
-    document.body.classList.add("cut-off");
+    setStale(true);
   } finally {
+    clearTimeout(overdue);
     asking = false;
     // Where much changes, half of the time is left for the reader.
     if (changed) setTimeout(change, Date.now() - began);
@@ -157,7 +177,7 @@ for (const type of ["pointermove", "pointerdown"]) {
   });
 }
 document.addEventListener("scroll", showTooltip);
-localise();
+localise(document);
 setInterval(count, 1000);
 setInterval(refresh, REFRESH_MS);
 document.addEventListener("visibilitychange", () => {

@@ -21,7 +21,7 @@ use crate::dashboard::coverage_cache::Report;
 use crate::dashboard::failover::decider_status;
 use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::fleet::render_dropdown;
-use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
+use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode, with_code};
 
 /// Maximum number of rows in the host table and in the instance table. The remaining rows can be found with filters.
 const LISTED_MAX: usize = 200;
@@ -94,7 +94,7 @@ fn render_notices(cx: Context, report: &Report) -> Markup {
                     li .urgent { span { (tr!(cx.language, "coverage-failed", error = sanitize(error))) } }
                 }
                 @for finding in findings {
-                    li { span { (sanitize(&finding.message)) } p { (sanitize(&finding.remedy)) } }
+                    li { span { (with_code(&finding.message)) } p { (with_code(&finding.remedy)) } }
                 }
             }
         }
@@ -200,7 +200,7 @@ fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
                 }
                 td { (gap.hosts) }
                 td { (gap.instances) }
-                td .wide { (sanitize(&gap.example.remedy)) }
+                td .wide { (with_code(&gap.example.remedy)) }
             }
         }
     };
@@ -218,7 +218,7 @@ fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
     let protections = Protection::ALL.map(|level| (level.as_str(), protection_label(cx, level)));
     let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason.to_string()));
     html! {
-        form role="search" {
+        form #filter role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
             (render_dropdown(cx, "column-protection", "protection", protections.into_iter(), &filter.protection))
             (render_dropdown(cx, "column-reason", "reason", reasons.into_iter(), &filter.reason))
@@ -240,7 +240,7 @@ fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
         @for host in hosts.iter().take(LISTED_MAX) {
             tr {
                 th scope="row" { (host_filter_link(&host.host)) }
-                td { (protection_badge(cx, host.protection)) }
+                td { (protection_badge(cx, host.worst())) }
                 td { (protected_share_text(cx, "coverage-share", host.counts())) }
                 td .text { (render_findings(&host.findings)) }
             }
@@ -324,7 +324,7 @@ fn host_filter_link(host: &str) -> Markup {
 }
 
 fn render_findings(findings: &[Finding]) -> Markup {
-    html! { @for finding in findings { p title=(finding.reason) { (sanitize(&finding.message)) } } }
+    html! { @for finding in findings { p title=(finding.reason) { (with_code(&finding.message)) } } }
 }
 
 fn protection_badge(cx: Context, protection: Protection) -> Markup {

@@ -49,6 +49,8 @@ pub(super) struct Listing {
     pub(super) incidents: Vec<Incident>,
     /// Whether older closed incidents were left out.
     pub(super) is_truncated: bool,
+    /// Whether the query names a host that has neither an agent nor a past incident.
+    pub(super) is_host_unknown: bool,
 }
 
 /// Why a list of incidents could not be read.
@@ -115,11 +117,14 @@ impl IncidentQuery {
         let closed_since = parse_time(since, now, Direction::Past)
             .map_err(|error| ListingError::InvalidQuery(error.to_string()))?;
         let name = self.host.trim();
+        let mut is_host_unknown = false;
         let host = if name.is_empty() {
             None
         } else {
             let hosts = or_empty(journal.hosts().await)?;
             let host = resolve_host(&hosts, name).map_err(ListingError::InvalidQuery)?;
+            // Without the journal's tables, no host is listed.
+            is_host_unknown = !hosts.is_empty() && !hosts.iter().any(|known| known == host);
             Some(host.to_owned())
         };
         // Read one more than the limit to detect truncation. The extra one is the oldest, and comes last.
@@ -139,6 +144,7 @@ impl IncidentQuery {
         Ok(Listing {
             incidents,
             is_truncated,
+            is_host_unknown,
         })
     }
 }
@@ -171,7 +177,7 @@ impl Details {
             Some(preview) => Some((preview.at, preview.assessment.clone())),
             None => read_recorded_assessment(journal, &incident.host, &timeline).await?,
         };
-        let mut instances = read_affected_instances(cache, &incident, preview).await;
+        let mut instances = read_affected_instances(cache, &incident, preview).await?;
         instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
         let instances_omitted = live.map_or(0, |live| live.omitted);
         Ok(Some(Details {
@@ -254,7 +260,7 @@ async fn read_affected_instances(
     cache: &SnapshotCache,
     incident: &Incident,
     preview: Option<&Preview>,
-) -> Vec<AffectedInstance> {
+) -> Result<Vec<AffectedInstance>, Arc<str>> {
     let is_before_evacuation = matches!(
         incident.phase,
         Phase::Failed | Phase::Fencing | Phase::Fenced
@@ -262,30 +268,30 @@ async fn read_affected_instances(
     let may_evacuate = is_before_evacuation && !incident.is_alarm();
     let awaits_plan = may_evacuate && incident.instances.is_empty() && incident.closed.is_none();
     if !awaits_plan {
-        return incident
+        return Ok(incident
             .instances
             .iter()
             .map(|(id, instance)| planned_instance(incident, id, instance))
-            .collect();
+            .collect());
     }
     if let Some(preview) = preview
         && !preview.instances.is_empty()
     {
-        return preview.instances.iter().map(previewed_instance).collect();
+        return Ok(preview.instances.iter().map(previewed_instance).collect());
     }
     read_reported_instances(cache, &incident.host).await
 }
 
 /// Returns the instances that a host's agent last reported, or none if they cannot be read in time.
-async fn read_reported_instances(cache: &SnapshotCache, host: &str) -> Vec<AffectedInstance> {
-    // The outer `Ok` means that the timeout did not expire, and the inner one that the database could be read.
-    let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
-        return Vec::new();
+async fn read_reported_instances(
+    cache: &SnapshotCache,
+    host: &str,
+) -> Result<Vec<AffectedInstance>, Arc<str>> {
+    let Ok(fleet) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
+        return Ok(Vec::new());
     };
-    let Ok(status) = cache.hosts(&fleet, &[host].into()).await else {
-        return Vec::new();
-    };
-    status
+    let status = cache.hosts(&*fleet?, &[host].into()).await?;
+    Ok(status
         .instances
         .iter()
         .filter(|instance| instance.place != Place::Gone)
@@ -296,7 +302,7 @@ async fn read_reported_instances(cache: &SnapshotCache, host: &str) -> Vec<Affec
                 REPORTED,
             )
         })
-        .collect()
+        .collect())
 }
 
 fn planned_instance(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstance {

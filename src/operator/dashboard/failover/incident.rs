@@ -1,6 +1,6 @@
 //! Renders an incident's page: its progress, pending decisions, instances, gates and timeline.
 //!
-//! The decider's messages are not translated and can contain names chosen by tenants, so they are shown as plain text.
+//! The decider's messages are not translated and can contain names chosen by tenants.
 //!
 //! String literals such as `step-fenced` are keys of translated messages.
 //!
@@ -20,7 +20,7 @@ use super::details::{AffectedInstance, Details, EVACUABLE, REPORTED};
 use super::summary::{Tone, badge, decider_status, elapsed, label, situation, title};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::Failover;
-use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
+use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp, with_code};
 
 /// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;
@@ -245,10 +245,10 @@ fn render_decisions(cx: Context, incident: &Incident) -> Markup {
     };
     html! {
         @if !commands.is_empty() {
-            section .decisions {
+            section #decisions .decisions {
                 h2 { (cx.text(heading_key)) }
                 @for need in &incident.needs {
-                    p { strong { (label(cx, "need", need.code.as_str())) } " " (sanitize(&need.message)) }
+                    p { strong { (label(cx, "need", need.code.as_str())) } " " (with_code(&need.message)) }
                 }
                 dl {
                     @for command in &commands {
@@ -297,7 +297,7 @@ fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInst
             }
             td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
             td .text {
-                (sanitize(&instance.detail))
+                (with_code(&instance.detail))
                 @if let Some(seconds) = instance.downtime_seconds {
                     " (" (tr!(cx.language, "incident-downtime", seconds = format!("{seconds:.0}"))) ")"
                 }
@@ -338,10 +338,10 @@ fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assess
                     @else { span .badge.lost { (cx.text("incident-gate-closed")) } }
                 }
                 td .text {
-                    (sanitize(&gate.detail))
+                    (with_code(&gate.detail))
                     @if !gate.is_open {
                         br;
-                        span .faint { (tr!(cx.language, "incident-gate-remedy", remedy = sanitize(&gate.remedy))) }
+                        span .faint { (with_code(&tr!(cx.language, "incident-gate-remedy", remedy = &gate.remedy))) }
                     }
                 }
             }
@@ -397,7 +397,7 @@ fn render_timeline_row(incident: &Incident, at: UtcTime, class: &str, text: &str
         tr .(class) {
             th scope="row" { (time_of_day(at)) }
             td .faint { (elapsed(incident, at)) }
-            td .text { (text) }
+            td .text { (with_code(text)) }
         }
     }
 }

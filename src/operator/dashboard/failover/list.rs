@@ -36,7 +36,7 @@ pub(super) fn page(
         @if !missing_sources.is_empty() {
             p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing_sources))) }
         }
-        form {
+        form #filter {
             label { (cx.text("incident-closed-since")) " " input name="since" value=(query.since) placeholder="7d"; }
             label {
                 (cx.text("column-host")) " " input name="host" value=(query.host) placeholder=(cx.text("page-all"));
@@ -44,6 +44,9 @@ pub(super) fn page(
             button { (cx.text("page-apply")) }
         }
         @match listing {
+            Ok(listing) if listing.is_host_unknown => p .lost {
+                (tr!(cx.language, "host-not-found", host = printable(query.host.trim())))
+            },
             Ok(listing) => (render_tables(cx, failover, listing)),
             Err(error) => p .lost { (sanitize(error)) },
         }

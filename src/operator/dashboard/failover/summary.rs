@@ -11,12 +11,12 @@ use ha_decider_core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_status::{HostView, Problem};
-use ha_support::text::{age, printable, sanitize};
+use ha_support::text::{age, printable};
 use maud::{Markup, html};
 
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::{Failover, FailoverResult};
-use crate::dashboard::layout::{self, countdown, iso};
+use crate::dashboard::layout::{self, countdown, iso, with_code};
 use crate::incident_summary;
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
@@ -154,8 +154,8 @@ fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
         @for blocker in blockers {
             ul .failovers { li .card.urgent {
                 strong { (cx.text("decider-blocked")) }
-                p lang="en" { (sanitize(&blocker.message)) }
-                p .faint lang="en" { (sanitize(&blocker.remedy)) }
+                p lang="en" { (with_code(&blocker.message)) }
+                p .faint lang="en" { (with_code(&blocker.remedy)) }
             } }
         }
     }
@@ -191,7 +191,7 @@ fn render_card(
     // Once the host is powered off, symptoms such as its silence are expected.
     let shows_symptoms = !symptoms.is_empty() && !incident_summary::is_powered_off(incident);
     html! {
-        li .card.(Tone::of(incident).card_class()) {
+        li #(format!("incident-{}", incident.id)) .card.(Tone::of(incident).card_class()) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
             @if shows_symptoms {
