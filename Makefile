@@ -125,7 +125,7 @@ check-deps: ## Check the dependencies' licences and sources; needs micromamba
 
 bench: ## Run the benchmarks
 	@scripts/install-build-parts
-	@scripts/install-packages libjemalloc2
+	@scripts/install-packages libjemalloc2 time
 	cargo bench
 
 fuzz: ## Fuzz each target for a minute; scripts/fuzz does one for as long as you like
