@@ -209,6 +209,33 @@ impl Scratch {
         }
     }
 
+    /// Prepares a query once, executes it three times, and returns the number of rows of each execution.
+    pub async fn row_counts_of_prepared(&self, text: &str) -> [usize; 3] {
+        let text = AssertSqlSafe(text.to_owned()).into_sql_str();
+        let mut counts = [0; 3];
+        match &self.backend {
+            Backend::Sqlite { file, .. } => {
+                let mut conn = sqlite(file).await;
+                for count in &mut counts {
+                    let rows = sqlx::query(text.clone()).fetch_all(&mut conn).await;
+                    *count = rows
+                        .unwrap_or_else(|error| panic!("{text:?}: {error}"))
+                        .len();
+                }
+            }
+            Backend::Mariadb(server) => {
+                let mut conn = mariadb(server).await;
+                for count in &mut counts {
+                    let rows = sqlx::query(text.clone()).fetch_all(&mut conn).await;
+                    *count = rows
+                        .unwrap_or_else(|error| panic!("{text:?}: {error}"))
+                        .len();
+                }
+            }
+        }
+        counts
+    }
+
     /// Runs statements as another collector would, so that writers invalidate their caches.
     pub async fn change(&self, text: &str) {
         self.run(text).await;

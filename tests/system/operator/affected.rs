@@ -151,14 +151,9 @@ on_each_engine! {
         let words = format!("n1 lost storage connectivity for 3.0 s; failed probes: {CEPH}, {NFS}; affected instances: on-nfs");
         assert_eq!(event["words"], words);
     }
-}
 
-mod quick {
-    use super::*;
-
-    #[tokio::test]
-    async fn status_names_the_instances_on_the_lost_storage() {
-        let mut fleet = start(Scratch::sqlite()).await;
+    async fn status_names_the_instances_on_the_lost_storage(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
         assert_affected(&fleet, &[]);
         hang_nfs(&mut fleet).await;
         assert_affected(&fleet, &["on-nfs"]);
@@ -197,9 +192,8 @@ mod quick {
         assert!(problems(&fleet)[0].contains("path:/mnt/<b>/probe (read timed out)"));
     }
 
-    #[tokio::test]
-    async fn failed_nfs_server_affects_its_instances_even_if_the_quorum_is_met() {
-        let mut fleet = start(Scratch::sqlite()).await;
+    async fn failed_nfs_server_affects_its_instances_even_if_the_quorum_is_met(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
         set_probe(&mut fleet, "n1", NFS, 1.0);
         fleet.run(2).await;
         assert_affected(&fleet, &["on-nfs"]);
@@ -210,9 +204,8 @@ mod quick {
         );
     }
 
-    #[tokio::test]
-    async fn failed_probes_show_the_agents_error_instead_of_ping_texts() {
-        let mut fleet = start(Scratch::sqlite()).await;
+    async fn failed_probes_show_the_agents_error_instead_of_ping_texts(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
         let agent = fleet.agent("n1");
         agent.unset("storage_gateway.status");
         agent.set(
@@ -245,9 +238,8 @@ mod quick {
         assert_eq!(Vec::from_iter(evidence), expected);
     }
 
-    #[tokio::test]
-    async fn fleet_wide_ping_loss_is_not_urgent_while_a_service_responds() {
-        let mut fleet = start(Scratch::sqlite()).await;
+    async fn fleet_wide_ping_loss_is_not_urgent_while_a_service_responds(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
         for host in ["n1", "steady-1", "steady-2"] {
             set_probe(&mut fleet, host, NFS, 0.0);
             set_probe(&mut fleet, host, GATEWAY, 1.0);
@@ -266,9 +258,8 @@ mod quick {
         Served::start(&fleet.scratch.url).shows("/", &["allow ICMP echo requests"]);
     }
 
-    #[tokio::test]
-    async fn the_api_and_the_dashboard_name_the_affected_instances() {
-        let mut fleet = start(Scratch::sqlite()).await;
+    async fn the_api_and_the_dashboard_name_the_affected_instances(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
         hang_nfs(&mut fleet).await;
         let served = Served::start(&fleet.scratch.url);
         served.wait_for(

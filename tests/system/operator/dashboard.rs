@@ -9,10 +9,12 @@ use std::process::{Command, Stdio};
 use ha_model::meters;
 use serde_json::Value as Json;
 
+use super::served::collector_on;
 use crate::support::loopback::{Daemon, HOST as NODE, Loopback, reading, signed};
 use crate::support::one_node::{AgentConfig, Family, HOST, OneNode, verdict};
 use crate::support::process::Process;
-use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
+use crate::support::store::on_each_engine;
+use crate::support::{program, run, run_unchecked, wait_until};
 
 pub(super) const PORT: u16 = 8780;
 
@@ -244,11 +246,12 @@ mod quick {
         let _restarted = start("second.log");
         assert_eq!(request("/v1/openapi.json", &["-u", &login]).0, 200);
     }
+}
 
-    #[test]
-    fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {
+on_each_engine! {
+    async fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links(scratch: Scratch) {
         let site = Loopback::new();
-        let _collector = site.collector();
+        let _collector = collector_on(&site, &scratch, "").await;
         for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
             let mut instance = reading(NODE, seq);
             instance.sample.meter = meters::INSTANCE_STATE;
@@ -296,10 +299,9 @@ mod quick {
         }
     }
 
-    #[test]
-    fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
+    async fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss(scratch: Scratch) {
         let site = Loopback::new();
-        let _collector = site.collector();
+        let _collector = collector_on(&site, &scratch, "").await;
         site.send(&signed(&reading("node-1", 1)));
         let ip = site.url().replace("udp://", "");
         let ip = ip.split(':').next().unwrap();
@@ -348,16 +350,15 @@ mod quick {
         let mut lost = reading("node-1", 2);
         lost.sample.volume = ha_model::Volume::Int(0);
         // Make the event query fail while the loss occurs. The stream must deliver the event afterwards.
-        let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
         let request = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
-        change("ALTER TABLE ha_notification RENAME TO away");
+        scratch.run("ALTER TABLE ha_notification RENAME TO away").await;
         site.send(&signed(&lost));
         wait_until("the loss to be seen", || {
             let (_, hosts) = request("/v1/hosts?state=lost");
             hosts.contains("node-1").then_some(()).ok_or(hosts)
         });
         assert_eq!(request("/v1/events").0, 503);
-        change("ALTER TABLE away RENAME TO ha_notification");
+        scratch.run("ALTER TABLE away RENAME TO ha_notification").await;
         let line = next("data:");
         follow.kill().unwrap();
         follow.wait().unwrap();
@@ -368,19 +369,15 @@ mod quick {
         );
     }
 
-    #[test]
-    fn api_matches_status_and_names_are_html_escaped() {
+    async fn api_matches_status_and_names_are_html_escaped(scratch: Scratch) {
         let site = Loopback::new();
-        let _collector = site.collector();
+        let _collector = collector_on(&site, &scratch, "").await;
         let doctored = "<img src=x onerror=alert(1)>\"&'\u{202e}";
         let mut hostile = reading("node-1", 1);
         hostile.sample.resource_id = doctored.to_owned();
         site.send(&signed(&hostile));
         site.send(&signed(&reading("node-1", 2)));
-        wait_until("both to be stored", || {
-            let stored = site.number("SELECT count(*) FROM ha_state");
-            (stored == 2).then_some(()).ok_or(stored.to_string())
-        });
+        site.wait_for_host("node-1", "both to be stored", |host| host["storage"]["verdict"] == "reachable");
         let config = site.path("collector.conf");
         let ip = site.url().replace("udp://", "");
         let ip = ip.split(':').next().unwrap();
@@ -456,6 +453,8 @@ mod quick {
             ("/v1/events?since=1h&until=2h", 400),
             ("/v1/hosts?state=LOST", 400),
             ("/nothing", 404),
+            ("/incidents/", 303),
+            ("/hosts", 303),
             ("/readyz", 200),
             ("/healthz", 200),
         ] {

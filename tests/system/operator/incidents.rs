@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use super::served::Served;
+use super::served::{Served, collector_on};
 use crate::decider::journal::cloud::Cloud;
 use crate::support::loopback::{Daemon, Loopback, reading, signed};
 use crate::support::process::Process;
@@ -144,29 +144,20 @@ on_each_engine! {
         scratch.run("DELETE FROM ha_migration WHERE version >= 3").await;
         check_all();
     }
-}
 
-mod quick {
-    use super::*;
-
-    #[test]
-    fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
+    async fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec(scratch: Scratch) {
         let site = Loopback::new();
         let http = site.http_address(Daemon::Decider);
-        let _collector = site.collector_with(&format!(
-            "[decider]\nhttp_listen = {http}\ngrace_period = 300"
-        ));
+        let options = format!("[decider]\nhttp_listen = {http}\ngrace_period = 300");
+        let _collector = collector_on(&site, &scratch, &options).await;
         let _witness = site.agent();
-        site.wait_for_agent(0);
+        let served = Served::start(&scratch.url);
+        served.wait_for("/v1/hosts/node-1", "/storage/verdict", "reachable");
         let mut decide = Command::new(program("compute-ha"));
         decide
             .args(["decide", "--config-file"])
             .arg(site.path("collector.conf"));
         let decider = Process::start(&mut decide, &site.path("decider.log"));
-        let served = Served::start(&Secret::new(format!(
-            "sqlite:///{}",
-            site.database().display()
-        )));
         let mut seq = 0;
         let counting = wait_until("a countdown", || {
             report_storage_loss(&site, &mut seq);
@@ -224,31 +215,7 @@ mod quick {
         );
     }
 
-    /// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent
-    /// can reach.
-    fn report_storage_loss(site: &Loopback, seq: &mut u64) {
-        for (meter, resource, volume) in [
-            (meters::HEARTBEAT, "node-2", 1),
-            (meters::STORAGE_CONNECTIVITY, "node-2", 0),
-            (meters::GATEWAY_STATUS, "node-2/127.0.0.1", 1),
-            (meters::INSTANCE_STATE, "uuid-1", 1),
-        ] {
-            *seq += 1;
-            let mut one = reading("node-2", *seq);
-            one.sample.meter = meter;
-            one.sample.resource_id = resource.to_owned();
-            one.sample.volume = Volume::Int(volume);
-            one.sample.metadata.insert("name".into(), "web-1".into());
-            one.sample
-                .metadata
-                .insert("gateway".into(), "127.0.0.1".into());
-            site.send(&signed(&one));
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn status_fails_for_a_guest_that_is_down_although_no_host_has_a_problem() {
-        let scratch = Scratch::sqlite();
+    async fn status_fails_for_a_guest_that_is_down_although_no_host_has_a_problem(scratch: Scratch) {
         scratch.open().await;
         let exits_with = |code: u8| {
             let command = format!("compute-ha status --problems; [ $? = {code} ]");
@@ -274,9 +241,7 @@ mod quick {
         exits_with(3);
     }
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn mass_outage_pages_are_truncated_and_escape_markup_in_names() {
-        let scratch = Scratch::sqlite();
+    async fn mass_outage_pages_are_truncated_and_escape_markup_in_names(scratch: Scratch) {
         scratch.open().await;
         let journal = Journal::new(&scratch.url).unwrap();
         journal.acquire("ctl-1", Duration::ZERO).await.unwrap();
@@ -326,5 +291,27 @@ mod quick {
         }
         let list = served.wait_for("/v1/incidents", "/is_truncated", true);
         assert_eq!(list["incidents"].as_array().unwrap().len(), 500);
+    }
+}
+
+/// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent
+/// can reach.
+fn report_storage_loss(site: &Loopback, seq: &mut u64) {
+    for (meter, resource, volume) in [
+        (meters::HEARTBEAT, "node-2", 1),
+        (meters::STORAGE_CONNECTIVITY, "node-2", 0),
+        (meters::GATEWAY_STATUS, "node-2/127.0.0.1", 1),
+        (meters::INSTANCE_STATE, "uuid-1", 1),
+    ] {
+        *seq += 1;
+        let mut one = reading("node-2", *seq);
+        one.sample.meter = meter;
+        one.sample.resource_id = resource.to_owned();
+        one.sample.volume = Volume::Int(volume);
+        one.sample.metadata.insert("name".into(), "web-1".into());
+        one.sample
+            .metadata
+            .insert("gateway".into(), "127.0.0.1".into());
+        site.send(&signed(&one));
     }
 }

@@ -1,20 +1,25 @@
 //! The operator's commands and the dashboard.
 
 mod affected;
+mod coverage_page;
 mod dashboard;
 mod demo;
 mod doctor;
+mod foreign_text;
+mod host_names;
 mod incidents;
 mod large_fleet;
+mod live_page;
 mod long;
+mod old_cloud;
+mod reading;
 mod served;
+mod times;
 mod tools;
 
 mod quick {
-    mod coverage_page;
     mod first_run;
-    mod host_names;
-    mod times;
+    mod large_inputs;
 }
 
 mod slow {

@@ -1,7 +1,7 @@
 //! Runs a dashboard on a given database, for the tests of the decider's pages and routes.
 
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use ha_model::Secret;
 use serde_json::Value as Json;
@@ -9,11 +9,12 @@ use serde_json::Value as Json;
 use super::dashboard::{PORT, get, serve};
 use crate::support::loopback::Loopback;
 use crate::support::process::Process;
-use crate::support::{program, run, wait_until};
+use crate::support::store::Scratch;
+use crate::support::{program, run, run_unchecked, wait_until};
 
 pub(super) struct Served {
     pub(super) url: String,
-    _process: Process,
+    pub(super) process: Process,
     _site: Loopback,
 }
 
@@ -26,16 +27,25 @@ impl Served {
         let command = Command::new(program("compute-ha"));
         Served {
             url: format!("http://{ip}:{PORT}"),
-            _process: serve(command, &config, &ip, &site.path("serve.log")),
+            process: serve(command, &config, &ip, &site.path("serve.log")),
             _site: site,
         }
     }
 
+    /// Requests a path twice, because a database can fail to execute a prepared statement again.
+    #[track_caller]
+    pub(super) fn text(&self, path: &str) -> String {
+        let [_, body] = [1, 2].map(|number| {
+            let (status, body) = get(&format!("{}{path}", self.url), &[]);
+            assert_eq!(status, 200, "request {number} of {path}: {body}");
+            body
+        });
+        body
+    }
+
     #[track_caller]
     pub(super) fn json(&self, path: &str) -> Json {
-        let (status, body) = get(&format!("{}{path}", self.url), &[]);
-        assert_eq!(status, 200, "{path}: {body}");
-        serde_json::from_str(&body).unwrap()
+        serde_json::from_str(&self.text(path)).unwrap()
     }
 
     /// Waits until a response has this value, and returns the response.
@@ -66,7 +76,7 @@ impl Served {
         assert!(!page.contains("=\"/"), "absolute link in {page}");
         let chinese = get(&url, &["-H", "Accept-Language: zh"]);
         assert!(
-            chinese.0 == status && chinese.1.contains("故障事件"),
+            chinese.0 == status && chinese.1.contains("处置事件"),
             "{chinese:?}"
         );
         page
@@ -78,6 +88,34 @@ impl Served {
     pub(super) fn validate(&self, requests: &[&str]) {
         run(script("openapi.py").arg(&self.url).args(requests));
     }
+}
+
+/// Creates the schema, and starts the site's collector on that database with `lines` appended to `[collector]`.
+pub(super) async fn collector_on(site: &Loopback, scratch: &Scratch, lines: &str) -> Process {
+    scratch.open().await.close().await;
+    let connection = scratch.url.expose();
+    site.collector_with(&format!("{lines}\n[database]\nconnection = {connection}"))
+}
+
+/// Runs one of the programs on a database, in a terminal of 80 columns.
+pub(super) fn run_on(scratch: &Scratch, name: &str, arguments: &[&str]) -> Output {
+    let config = tempfile::NamedTempFile::new().unwrap();
+    let text = format!("[database]\nconnection = {}\n", scratch.url.expose());
+    std::fs::write(&config, text).unwrap();
+    let mut command = Command::new(program(name));
+    command
+        .env("COLUMNS", "80")
+        .args(arguments)
+        .arg("--config-file");
+    run_unchecked(command.arg(config.path()))
+}
+
+/// Returns the output of a `compute-ha` command, which must succeed.
+#[track_caller]
+pub(super) fn printed(scratch: &Scratch, arguments: &[&str]) -> String {
+    let output = run_on(scratch, "compute-ha", arguments);
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Returns a command that runs a script in `tests/browser`.

@@ -27,6 +27,9 @@ const INSTANCE_NAME: &str = "web\u{1b}[2J\n🔥";
 /// A simulated cloud with the hosts `node-1.example` to `node-5.example`. The first four hosts have a fence device,
 /// which refuses every power-off request.
 pub(crate) struct Cloud {
+    /// Another connection of the leader.
+    pub(crate) journal: Journal,
+    names: Vec<String>,
     hosts: Hosts,
     nova_cloud: SharedCloud,
     leader: JoinHandle<()>,
@@ -40,23 +43,34 @@ fn name(node: u8) -> String {
 }
 
 fn instance_on(host: &str) -> Instance {
+    // A host with a name of its own is the first.
+    let node = host.strip_prefix("node-").map_or("1", |rest| &rest[..1]);
     Instance {
-        id: format!("00000000-0000-0000-0000-00000000000{}", &host[5..6]),
+        id: format!("00000000-0000-0000-0000-00000000000{node}"),
         ..Instance::new(INSTANCE_NAME, host)
     }
 }
 
 impl Cloud {
     pub(crate) async fn start(scratch: &Scratch, mode: Mode) -> Cloud {
-        let policy = Policy {
+        Cloud::with_first_host(scratch, Cloud::policy(mode), &name(1)).await
+    }
+
+    /// A policy under which a single host's failure waits for nothing.
+    pub(crate) fn policy(mode: Mode) -> Policy {
+        Policy {
             domain_grace: Policy::default().grace,
             mode,
             grace: Duration::ZERO,
             startup: Duration::ZERO,
             cancel_after: Duration::ZERO,
             ..Policy::default()
-        };
-        let readings = Vec::from_iter((1..=5).map(|node| reading_of(&name(node), EPOCH, 1)));
+        }
+    }
+
+    pub(crate) async fn with_first_host(scratch: &Scratch, policy: Policy, first: &str) -> Cloud {
+        let names = Vec::from_iter(iter::once(first.to_owned()).chain((2..=5).map(name)));
+        let readings = Vec::from_iter(names.iter().map(|name| reading_of(name, EPOCH, 1)));
         scratch.open().await.store(&readings).await.unwrap();
         let journal = journal(&scratch.url);
         let status = DeciderStatus {
@@ -69,14 +83,16 @@ impl Cloud {
         };
         journal.announce("ctl-1", &status).await.unwrap();
         acquire(&journal).await.unwrap();
-        let names: Vec<String> = (1..=5).map(name).collect();
         let instances = names.iter().map(|host| instance_on(host)).collect();
         let nova_cloud = SharedCloud::new(demo::Cloud::new(&names, instances, clock::utc()));
         let nova = client(&serve_nova(nova_cloud.clone()).await.unwrap(), LIMIT);
-        let hosts = names.into_iter().map(|host| (host, healthy())).collect();
+        let hosts = names.iter().map(|host| (host.clone(), healthy())).collect();
         let hosts = Arc::new(Mutex::new(hosts));
+        let sibling = journal.sibling(&scratch.url).unwrap();
         let leader = tokio::spawn(lead(journal, policy, status, Arc::clone(&hosts), nova));
         Cloud {
+            journal: sibling,
+            names,
             hosts,
             nova_cloud,
             leader,
@@ -94,7 +110,7 @@ impl Cloud {
     }
 
     pub(crate) fn power_off(&self, node: u8) {
-        self.nova_cloud.lock().set_power(&name(node), false);
+        self.nova_cloud.lock().set_power(self.name(node), false);
         self.change(node, |host| {
             // Nova's last report must not be newer, or only the agent would seem to be down.
             host.heartbeat = Heartbeat::Silent { since: ago(0) };
@@ -112,9 +128,13 @@ impl Cloud {
         assert!((&mut self.leader).await.unwrap_err().is_cancelled());
     }
 
+    fn name(&self, node: u8) -> &str {
+        &self.names[usize::from(node) - 1]
+    }
+
     fn change(&self, node: u8, change: impl FnOnce(&mut Host)) {
         let mut hosts = self.hosts.lock().unwrap();
-        change(hosts.get_mut(&name(node)).unwrap());
+        change(hosts.get_mut(self.name(node)).unwrap());
     }
 }
 
@@ -176,7 +196,14 @@ async fn lead(
         has_ceph: false,
         storage: None,
     };
-    let devices = BTreeMap::from_iter((1..=4).map(|node| (name(node), devices.clone())));
+    let mut devices = BTreeMap::from_iter(
+        shared_hosts
+            .lock()
+            .unwrap()
+            .keys()
+            .map(|host| (host.clone(), devices.clone())),
+    );
+    devices.remove(&name(5));
     let mut state = State::restore(journal.load(1).await.unwrap());
     let continuous_since = ago(3600);
     let nova = Arc::new(nova);

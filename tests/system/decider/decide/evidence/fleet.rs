@@ -183,6 +183,7 @@ fn value(json: &Json) -> Value {
             Some(integer) => Value::Int(integer.into()),
             None => number.as_f64().unwrap().into(),
         },
+        Json::Bool(flag) => Value::Bool(*flag),
         Json::Array(items) => Value::List(items.iter().map(value).collect()),
         Json::Object(map) => Value::Map(map.iter().map(|(k, v)| (k.clone(), value(v))).collect()),
         other => panic!("{other} is not used in metadata"),
