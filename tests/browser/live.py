@@ -1,6 +1,7 @@
 """Checks that an open page is current or says that it isn't, for tests/system/operator/live_page.rs.
 
-Arguments: the dashboard's URL and the name of a check. Each printed line is a step for the test, which answers when it is done.
+Arguments: the dashboard's URL and the name of a check. Each printed line is a step for the test, which answers when
+it is done.
 """
 import http.client
 import re
