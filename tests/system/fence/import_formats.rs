@@ -245,7 +245,10 @@ fn nodes_of_bifrost_ironic_and_tripleo_keep_their_names() {
             "{source}"
         );
     }
-    import(&sample("instackenv.json"))
+    import(&sample("instackenv.json")).has(&["a: 192.0.2.11", "b: 192.0.2.12"]);
+    let with_ssh = r#"{"nodes": [{"name": "a", "pm_type": "ipmi", "pm_addr": "192.0.2.11"},
+        {"name": "b", "pm_type": "pxe_ssh", "pm_addr": "192.0.2.12"}]}"#;
+    import(with_ssh)
         .has(&["a: 192.0.2.11"])
         .reports(&["host b: pm_type is for neither IPMI nor Redfish"]);
     import(r#"{"nodes": [{"name": "a", "pm_type": "IPMI", "pm_addr": "192.0.2.11"}]}"#)
