@@ -66,10 +66,10 @@ check-features: ## Check that each package's programs and the fuzz targets build
 		cargo clippy --package ceilometer-ha --no-default-features --features $$part --lib --bins -- -D warnings; \
 	done
 
-check-msrv: ## Check the build with the oldest supported Rust
+check-msrv: ## Check the build with the oldest supported Rust, which must be the active toolchain
 	@scripts/install-build-parts
-	@scripts/install-conda-parts rust-$(MSRV)
-	PATH='$(SERVERS)/rust-$(MSRV)/bin':"$$PATH" cargo check --locked --target-dir target/msrv
+	@[[ $$(rustc --version) == 'rustc $(MSRV).'* ]] || { echo 'Run this with RUSTUP_TOOLCHAIN=$(MSRV).' >&2; exit 1; }
+	cargo check --locked
 
 test-servers: ## Run long simulations and the tests against other server versions and the latest release
 	@scripts/install-build-parts

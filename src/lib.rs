@@ -3,7 +3,6 @@
 //! This package holds the four programs in `src/bin`. It may not implement a component: those are the crates below
 //! `src`.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 #[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]
 pub mod standalone;

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 60
     container:
       # The make targets install Debian 12's packages. Rust is pinned because each release adds lints.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests kill daemons, whose orphans must be reaped.
       options: --init
     env:

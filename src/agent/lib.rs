@@ -6,7 +6,6 @@
 //! Startup and reload share one code path, which reconciles the running threads with the configuration.
 //!
 //! A *task* is the thread that runs one pollster for one source.
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod changes;
 mod clock_watch;

@@ -16,7 +16,6 @@
 //! | `cli` | manual pages, output formats, exit codes and one-shot publishing |
 //! | `daemon` | process setup, instance lock, reloads, systemd and the health endpoint |
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod cli;
 mod credentials;

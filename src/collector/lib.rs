@@ -8,7 +8,6 @@
 //! heartbeat along the same path, which shows that the collector was able to receive while a host was silent.
 //!
 //! The collector may not act on a host, or depend on another daemon.
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod controllers;
 mod database;

@@ -19,7 +19,6 @@
 //!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 use std::path::PathBuf;
 

@@ -17,7 +17,6 @@
 //! | `server_logs` | a server's binary log and redo log settings |
 //! | `session` | connections and SQL dialects |
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod accounts;
 pub mod connection;

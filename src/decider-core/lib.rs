@@ -23,7 +23,6 @@
 //! | `memory` | what the leader remembers between steps |
 //! | `data` | facts, actions, commands and stored records |
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod alarm;
 pub mod coverage;

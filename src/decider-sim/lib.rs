@@ -10,7 +10,6 @@
 //! | `expectation` | parses and checks one expectation |
 //! | `vocabulary` | the facts that an expectation can name |
 //! | `fleet` | years of random faults |
-#![warn(clippy::from_iter_instead_of_collect)]
 // A script line that the simulation cannot run ends it with a panic that names the cause, as in a test.
 #![allow(
     clippy::unwrap_used,

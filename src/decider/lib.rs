@@ -11,7 +11,8 @@
 //! | `notify` | sends mail and webhook notifications |
 //! | `daemon` | `compute-ha decide`: holds the lease, runs the loop and executes the actions |
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
+// Proving that an action's future is `Send` descends through lapin's deeply nested types.
+#![recursion_limit = "256"]
 
 pub mod brokers;
 pub mod daemon;

@@ -5,7 +5,6 @@
 //! Each finding has a code from the catalogue, which gives its verdict and its remedy. A check that cannot run reports
 //! why, and never passes.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod broker;
 mod check;

@@ -5,7 +5,6 @@
 //! [`DevicesFile::load`] reads and validates the devices file. [`Fencer::new`] matches the file's hosts to the host
 //! names that the compute agents report. The resulting [`Fencer`] runs the decider's requests.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod agent;
 mod bmc_log;

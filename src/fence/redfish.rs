@@ -93,6 +93,7 @@ fn link_path(link: Option<&Value>) -> Result<String, RedfishError> {
 /// Builds an HTTP client that trusts the same certificates as `fence_redfish`.
 fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
     // This fails only if a crypto provider is already installed.
+    #[expect(deprecated, reason = "ring is kept; see docs/development/design.md")]
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let redirects = Policy::custom(|attempt| {
         let first_origin = attempt.previous().first().map(reqwest::Url::origin);

@@ -124,7 +124,7 @@ impl Reader<'_> {
     fn next_node(&mut self, depth: usize) -> Result<Option<Node>, Problem> {
         while let Some(next) = self.parser.next() {
             let (event, span) = next.map_err(|error| syntax_problem(&error))?;
-            if matches!(event, Event::SequenceEnd | Event::MappingEnd) {
+            if matches!(event, Event::SequenceEnd { .. } | Event::MappingEnd { .. }) {
                 break;
             }
             if event.is_node() || event.is_alias() {
@@ -184,7 +184,7 @@ impl Reader<'_> {
     /// Accepts a tag only in an imported file, and only with text, as in `!vault TEXT`. A tag without text is probably
     /// an unquoted password that starts with `!`.
     fn read_tagged_value(&self, event: &Event<'_>, line: usize) -> Result<Value, Problem> {
-        let has_text = matches!(event, Event::Scalar(text, ..) if !is_null(text));
+        let has_text = matches!(event, Event::Scalar { value, .. } if !is_null(value));
         if self.kind == FileKind::Imported && has_text {
             return Ok(Value::Tagged);
         }
@@ -200,16 +200,20 @@ impl Reader<'_> {
         depth: usize,
     ) -> Result<Value, Problem> {
         Ok(match event {
-            Event::Scalar(text, ScalarStyle::Plain, ..) if is_null(text) => Value::Empty,
-            Event::Scalar(text, ..) => {
+            Event::Scalar {
+                value,
+                style: ScalarStyle::Plain { .. },
+                ..
+            } if is_null(value) => Value::Empty,
+            Event::Scalar { value: text, .. } => {
                 self.expanded_bytes += text.len();
                 Value::Text(Rc::from(&**text))
             }
-            Event::SequenceStart(..) => {
+            Event::SequenceStart { .. } => {
                 let items = self.read_children(depth, IMPORTED_ITEMS_MAX)?;
                 Value::List(items.into())
             }
-            Event::MappingStart(..) => {
+            Event::MappingStart { .. } => {
                 // Each item of a mapping is two nodes: a key and a value.
                 let keys_and_values = self.read_children(depth, 2 * IMPORTED_ITEMS_MAX)?;
                 Value::Map(pair_entries(keys_and_values)?.into())

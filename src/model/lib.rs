@@ -2,7 +2,6 @@
 //!
 //! Pure: no I/O and no clock. It uses no other crate of this project.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod closed_list;
 mod host;

@@ -2,7 +2,6 @@
 //!
 //! It may not know what a request means for a failover; `ha_decider::nova` does.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 mod auth;
 mod catalog;

@@ -33,6 +33,7 @@ pub struct TlsFiles {
 /// Builds the TLS configuration, reading the files with blocking I/O. If `files` is None, as for plain HTTP, the
 /// configuration trusts no server.
 pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
+    #[expect(deprecated, reason = "ring is kept; see docs/development/design.md")]
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| tls_error(Path::new("TLS"), error))?;

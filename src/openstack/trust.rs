@@ -36,6 +36,7 @@ impl Trust {
     pub(super) fn new(trusted: Vec<CertificateDer<'static>>) -> Option<Trust> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
+        #[expect(deprecated, reason = "ring is kept; see docs/development/design.md")]
         let provider = Arc::new(ring::default_provider());
         let webpki_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);

@@ -2,7 +2,6 @@
 //!
 //! It may not fence a host or move an instance itself: it queues commands for the decider in the journal.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 #[cfg(test)]
 mod catalogue_tests;

@@ -238,7 +238,7 @@ async fn show_status(settings: &Settings, footer: String, is_terminal: bool) -> 
         }
         if let Err(error) = write_to_stdout(text).await {
             tracing::warn!("status display stopped: {}", Chain(&error));
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! It may not know the configuration, a transport or the database. No other crate may read a clock.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod clock;
 pub mod files;

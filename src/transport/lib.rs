@@ -7,7 +7,6 @@
 //! | `broker` | RabbitMQ connections and declarations |
 //! | `publisher` | the sending side: queues, UDP, RabbitMQ and the disk spool |
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod broker;
 pub mod publisher;

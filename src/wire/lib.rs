@@ -11,7 +11,6 @@
 //!
 //! Pure: no I/O and no clock.
 #![forbid(unsafe_code)]
-#![warn(clippy::from_iter_instead_of_collect)]
 
 pub mod envelope;
 mod frame;

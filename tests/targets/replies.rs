@@ -32,11 +32,7 @@ pub(super) fn replies(bytes: &[u8]) {
     let _ = connections::read_connections(bytes, &mut Vec::new());
     let _ = CephClient::parse_sessions(&String::from_utf8_lossy(bytes))
         .map(|all| all.iter().all(CephClient::may_break_locks));
-    let entries = Vec::from_iter(
-        bytes
-            .chunks_exact(16)
-            .map(|it| LogEntry(it.try_into().unwrap())),
-    );
+    let entries: Vec<_> = bytes.as_chunks().0.iter().copied().map(LogEntry).collect();
     let log = |clock, entries: &[LogEntry]| BmcLog::Events {
         clock,
         entries: entries.to_vec(),

@@ -22,7 +22,7 @@ pub(super) fn encode(
     let date = jiff::Timestamp::from_microsecond(now.unix_micros()).unwrap_or_default();
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     Message::builder()
-        .date(SystemTime::from(date))
+        .date(SystemTime::try_from(date).unwrap_or(SystemTime::UNIX_EPOCH))
         .from(from.clone().into())
         .to(to.clone().into())
         .raw_header(subject_header(notification.subject()))

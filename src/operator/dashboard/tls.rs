@@ -33,6 +33,7 @@ pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAccepto
     let key_file = settings.key_file.as_ref().unwrap_or(file);
     let key = PrivateKeyDer::from_pem_slice(&read_pem("private key", key_file)?)
         .map_err(|error| read_error("private key", key_file, &error))?;
+    #[expect(deprecated, reason = "ring is kept; see docs/development/design.md")]
     let config = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))

@@ -40,7 +40,7 @@ fn problems(lab: &Lab) -> [Vec<Json>; 2] {
     let summary = &report["summary"];
     let findings = items(&summary["findings"]).filter(|it| !is_unrelated(it));
     let warning = Some(&report["warning"]).filter(|it| !it.is_null());
-    let gap = Some(&report["hosts"]).filter(|_| summary["instances"]["protected"] != 1);
+    let gap = (summary["instances"]["protected"] != 1).then_some(&report["hosts"]);
     let subjects = [
         "rights",
         "coverage",

@@ -232,7 +232,7 @@ fn parse_within_limits(xml: &str) -> Result<Document<'_>, DomainError> {
     let options = ParsingOptions {
         allow_dtd: false,
         nodes_limit: NODES_MAX,
-        entity_resolver: None,
+        ..ParsingOptions::default()
     };
     Document::parse_with_options(xml, options).map_err(DomainError::Unreadable)
 }

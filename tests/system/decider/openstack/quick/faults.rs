@@ -199,6 +199,7 @@ fn mutual_tls(directory: &Path) -> ServerConfig {
     let key = PrivateKeyDer::from_pem_file(directory.join("leaf.key")).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.pem")).unwrap();
+    #[expect(deprecated, reason = "ring is kept; see docs/development/design.md")]
     let provider = Arc::new(ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     let builder = ServerConfig::builder_with_provider(provider);
