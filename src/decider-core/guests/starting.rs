@@ -28,9 +28,6 @@ const LAUNCH_TIME: Duration = seconds(10);
 /// The shortest pause before a hard reboot that has had no effect is repeated.
 const REBOOT_RETRY: Duration = seconds(60);
 
-/// How long Nova has to mark a guest as stopped. It may look for stopped guests only every ten minutes.
-const POWER_SYNC_WAIT: Duration = seconds(30);
-
 /// What is known about a guest that is down.
 struct DownGuest<'a> {
     /// The current report of the host on which Nova has the instance.
@@ -401,12 +398,12 @@ fn choose_action(
     }
 
     // Nova still has the instance as active, for example, and accepts a plain start only once it has noticed that the
-    // guest is down. That can take ten minutes. So the first start on the guest's own host waits only for
-    // `POWER_SYNC_WAIT`, and then uses a hard reboot.
+    // guest is down. That can take ten minutes, so the first start on the guest's own host is a hard reboot.
     let is_first_start_here = entry.started_at.is_none() && host_instances.is_here(server);
-    let has_waited_enough =
-        state == "active" && is_first_start_here && is_power_sync_overdue(turn, guest);
-    if has_waited_enough {
+    if state == "active" && is_first_start_here {
+        if !has_service_run_since_stop(turn, guest) {
+            return Err(Progress::Waiting("nova-compute has not reported yet"));
+        }
         let may_reboot = check_reboot_rights(turn, server, host_instances).is_ok();
         if may_reboot {
             return Ok(Action::Reboot { instance });
@@ -417,16 +414,13 @@ fn choose_action(
     ))
 }
 
-/// Whether nova-compute has been running for a while without noticing that the guest is down.
-fn is_power_sync_overdue(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
-    let Some(report) = guest.report else {
-        return false;
-    };
-    let down_since = report.since.max(guest.since);
-    let service_report = turn.case.nova.report();
-    let has_service_run_since =
-        service_report.is_some_and(|report| report.after.sent_at >= down_since);
-    has_service_run_since && turn.timer.observed_for(down_since) >= POWER_SYNC_WAIT
+/// Whether nova-compute has reported since the agent found the guest down. A starting nova-compute would execute an
+/// earlier reboot twice: once for the instance's task, and once for the queued request.
+fn has_service_run_since_stop(turn: &Turn<'_>, guest: &DownGuest<'_>) -> bool {
+    match (guest.report, turn.case.nova.report()) {
+        (Some(stopped), Some(report)) => report.after.sent_at >= stopped.since,
+        _ => false,
+    }
 }
 
 /// Returns `Ok` if a recent test has proven the decider's rights to the instance's volumes, and requests a new test if

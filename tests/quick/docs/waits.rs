@@ -61,7 +61,6 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
         ("each later retry, at most", Fixed(&["data/timer::RETRY_PAUSE_MAX"])),
         ("a request is lost, and a member of a server group stops waiting for it", Fixed(&["guests/instances::LOST_AFTER"])),
         ("a rebooted host's list of guests is no longer awaited", Fixed(&["host/boots::LIST_WAIT"])),
-        ("a stopped guest that Nova has as active is rebooted on its own host", Fixed(&["guests/starting::POWER_SYNC_WAIT"])),
         ("a reboot without effect is repeated", Fixed(&["guests/starting::REBOOT_RETRY"])),
         ("a running guest is recovered", Fixed(&["ledger::RUNNING_PERIOD"])),
         ("it is no longer watched", Fixed(&["ledger::REVIEW_PERIOD"])),
