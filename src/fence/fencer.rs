@@ -14,16 +14,21 @@ use ha_decider_core::{
     StorageLevel,
 };
 use ha_model::{HostNames, Resolved};
+use ha_support::clock;
 
 use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::file::DevicesFile;
+use super::import::cipher;
 use super::process::Deadline;
 use super::{agent, bmc_log, ceph_clients, kdump, redfish, system_uuid};
 
 /// The timeout for listing the monitors' sessions. A monitor that takes longer has probably left the quorum, so it is
 /// more useful to start again than to keep waiting.
 const SESSIONS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A level that takes longer to report its power state is too slow. A fence needs several such requests in a row.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// The fence devices of the known hosts. Cheap to clone.
 ///
@@ -104,6 +109,12 @@ impl Fencer {
         let outlets = read_outlet_states(level, Deadline::after(self.timeout)).await?;
         let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
         Ok(if is_off { Power::Off } else { Power::On })
+    }
+
+    /// Says how and why a level is too slow, if its power state has taken this long. The text continues a sentence that
+    /// starts with the level's ID.
+    pub fn slowness(&self, host: &str, level: &str, took: Duration) -> Option<String> {
+        describe_slowness(self.level(host, level).ok()?, took)
     }
 
     /// Powers off all devices of a fence level concurrently. A failure of one device does not stop the other devices.
@@ -235,6 +246,7 @@ impl Fencer {
             outlets_off: Vec::new(),
             ceph: result.ok(),
             log: None,
+            slowness: None,
         }
     }
 
@@ -305,8 +317,10 @@ async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration)
         outlets_off: Vec::new(),
         ceph: None,
         log: None,
+        slowness: None,
     };
 
+    let began = clock::now();
     let device_checks: Vec<_> = level
         .devices
         .iter()
@@ -319,6 +333,7 @@ async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration)
             return check;
         }
     };
+    check.slowness = describe_slowness(level, clock::now() - began);
     for (name, state) in &outlets {
         if *state == Power::Off {
             check.power = Ok(Power::Off);
@@ -332,6 +347,21 @@ async fn check_power_level(level: &Level, deadline: Deadline, timeout: Duration)
     check.system_uuid = read_common_uuid(level, deadline).await;
     check.log = bmc_log::read(level, LogEntry::LAST, deadline).await.ok();
     check
+}
+
+fn describe_slowness(level: &Level, took: Duration) -> Option<String> {
+    if took <= STATUS_TIME_MAX {
+        return None;
+    }
+    let cause = if level.devices.iter().any(cipher::is_missing) {
+        "it has no cipher suite, so ipmitool first waits for the BMC's list of them; import it again, or set cipher to 17 or 3"
+    } else {
+        "the device or the route to it is slow, or its agent is set to wait"
+    };
+    let limit = STATUS_TIME_MAX.as_secs();
+    Some(format!(
+        "takes over {limit} s to report its power state, which delays every fence: {cause}"
+    ))
 }
 
 /// Returns the system UUID if all devices of the level report the same one.

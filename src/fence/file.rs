@@ -104,7 +104,7 @@ impl DevicesFile {
             .collect()
     }
 
-    fn devices(&self) -> impl Iterator<Item = (&HostEntry, &Device)> {
+    pub(super) fn devices(&self) -> impl Iterator<Item = (&HostEntry, &Device)> {
         self.hosts.iter().flat_map(|host| {
             let devices = host.levels.iter().flat_map(|level| &level.devices);
             devices.map(move |device| (host, device))

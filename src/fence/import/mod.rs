@@ -14,6 +14,7 @@ mod address;
 mod bmc;
 mod builder;
 mod cib;
+pub(super) mod cipher;
 mod columns;
 mod document;
 mod driver_info;
@@ -42,6 +43,7 @@ use ha_support::text::paste_hint;
 use self::bmc::Bmc;
 use self::builder::ImportBuilder;
 use self::columns::{Choices, Header, describe_found_columns};
+use super::file::DevicesFile;
 use super::problem::Problem;
 use super::process::Deadline;
 use super::{options, system_uuid};
@@ -117,6 +119,16 @@ impl Import {
     /// Gives every host the blocklist of the login file's Ceph cluster as its last level.
     pub fn add_ceph_level(&mut self) {
         self.has_ceph_level = true;
+    }
+
+    /// Asks each IPMI BMC without a cipher suite for one, which switches nothing, and returns a line about each.
+    /// `earlier` is the devices file that the import replaces.
+    pub async fn find_ciphers(&mut self, earlier: Option<&DevicesFile>) -> Vec<String> {
+        let devices = self.bmcs.iter_mut().map(|bmc| &mut bmc.device);
+        let searches = devices
+            .filter(|device| cipher::is_missing(device))
+            .map(|device| cipher::add(device, earlier));
+        stream::iter(searches).buffered(QUERIES_MAX).collect().await
     }
 
     /// Whether any BMC has no host name.

@@ -46,6 +46,10 @@ pub struct ImportArgs {
     #[arg(long, value_name = "BOOL")]
     ceph_fence: Option<bool>,
 
+    /// Do not ask IPMI BMCs without a cipher suite for one, for example on a machine that cannot reach them
+    #[arg(long)]
+    no_cipher_search: bool,
+
     /// Replace an existing file that differs
     #[arg(long)]
     replace: bool,
@@ -87,6 +91,12 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     let has_ceph_level = should_add_ceph_level(args, &output)?;
     if has_ceph_level {
         import.add_ceph_level();
+    }
+    if !args.no_cipher_search {
+        let earlier = DevicesFile::load(&output).ok();
+        for line in signals::runtime()?.block_on(import.find_ciphers(earlier.as_ref())) {
+            print_line!("{}", sanitize(&line))?;
+        }
     }
     let has_bmcs_without_host = import.needs_matching();
     if has_bmcs_without_host {

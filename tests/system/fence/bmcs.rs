@@ -28,6 +28,7 @@ async fn switches_and_identifies(protocol: Protocol) {
         power: Ok(Power::On),
         system_uuid: Some(UUID.to_owned()),
         ceph: None,
+        slowness: None,
         log: None,
     };
     let mut checks = fencer.check("n").await.unwrap();

@@ -36,8 +36,13 @@ hosts:
 "#;
 
 impl Site {
-    /// Imports `source`, and returns whether that succeeded and all that was printed.
+    /// Imports `source` without asking its BMCs for a cipher suite, since most addresses are made up.
     fn import(&self, source: &str, arguments: &[&str]) -> (bool, String) {
+        self.import_with_search(source, &[arguments, &["--no-cipher-search"]].concat())
+    }
+
+    /// Imports `source`, and returns whether that succeeded and all that was printed.
+    fn import_with_search(&self, source: &str, arguments: &[&str]) -> (bool, String) {
         write_private(&self.path("source"), source);
         let mut command = Command::new(program("compute-ha"));
         command.current_dir(self.path("")).args([
@@ -228,6 +233,28 @@ fn existing_devices_file_is_replaced_only_on_request() {
     assert_eq!(site.imported().unwrap(), EXPECTED);
     assert!(site.import(&other, &["--replace"]).0);
     assert_eq!(site.imported().unwrap(), EXPECTED.replace("0123", "4567"));
+}
+
+#[test]
+fn a_bmcs_cipher_suite_is_found_and_kept_while_the_bmc_does_not_answer() {
+    let bmc = SimulatedBmc::start(Protocol::Ipmi, &uuid(0));
+    let port = bmc.port();
+    let list = |password| {
+        format!("host,address,username,password\nn1,127.0.0.1:{port},{USERNAME},{password}\n")
+    };
+    let site = Site::new();
+    for (password, words, has_cipher) in [
+        ("wrong", "answers with neither cipher suite", false),
+        (PASSWORD, "accepts cipher suite 3", true),
+        ("wrong", "keeps cipher suite 3", true),
+    ] {
+        let (is_success, printed) = site.import_with_search(&list(password), &["--replace"]);
+        assert!(is_success && printed.contains(words), "{printed}");
+        assert_eq!(
+            site.imported().unwrap().contains("cipher: \"3\""),
+            has_cipher
+        );
+    }
 }
 
 fn uuid(number: usize) -> String {
