@@ -403,6 +403,9 @@ pub struct LevelCheck {
     pub ceph: Option<CephCluster>,
     /// The last entry of the BMC's event log, or its boot progress; None if it has neither.
     pub log: Option<BmcLog>,
+    /// How and why the level is too slow, as the rest of a sentence that starts with its ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowness: Option<String>,
 }
 
 /// The addresses and the blocklist that a Ceph cluster reports.

@@ -160,7 +160,7 @@ fn run_checks(
     host_instances: Option<HostInstances<'_>>,
 ) -> Vec<DrillCheck> {
     let mode = match turn.case.mode() {
-        Mode::Observe => Err("the cluster is in observe mode".to_owned()),
+        Mode::Observe => Err(turn.case.describe_observation()),
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
     let mut checks = vec![
@@ -222,7 +222,7 @@ fn check_cluster(failed: usize) -> CheckResult {
     Ok("no other host has failed".to_owned())
 }
 
-/// Checks that the ordered level exists and has no problem, and that a storage level is verified.
+/// Checks that the ordered level exists, has no problem and is not slow, and that a storage level is verified.
 fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> CheckResult {
     let Some(level) = level else {
         return Err(match case.devices.all_levels().count() {
@@ -232,6 +232,9 @@ fn check_device(case: &Case, order: &DrillOrder, level: Option<&String>) -> Chec
     };
     if let Some(problem) = case.record.device_problems.get(level) {
         return Err(format!("{level}: {}", problem.message));
+    }
+    if let Some(slowness) = case.record.slow_levels.get(level) {
+        return Err(format!("{level} {slowness}"));
     }
     let is_verified = case.record.is_verified(level, &case.host);
     // A drill can verify a power level, because the host goes off. A storage level must be verified beforehand.

@@ -129,6 +129,10 @@ impl HostRecord {
             }
         }
         self.log_mark = first_log_mark(checks, host).map(Box::new);
+        self.slow_levels = checks
+            .iter()
+            .filter_map(|check| Some((check.level.clone(), check.slowness.clone()?)))
+            .collect();
         if let Some(level) = &devices.storage
             && let Some(check) = checks.iter().find(|check| check.level == level.id)
         {

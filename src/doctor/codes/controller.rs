@@ -274,6 +274,8 @@ catalogue! {
         devices_answer: Pass;
         /// A fence level does not report its power state within 12 s. It only warns if another verified level does, or if the host is in maintenance or unknown.
         device_unavailable: Blocks, "check the BMC or PDU, its credentials, and the route to it from this host";
+        /// A fence level takes over 8 s to report its power state. It only warns if the host is in maintenance or unknown.
+        device_slow: Blocks, "remove that cause, and reload the deciders";
         /// There was no time to ask every device. The leader's hourly checks cover the rest.
         devices_unchecked: Unchecked, "`compute-ha explain HOST` shows the leader's latest check of a host's devices";
     }

@@ -15,6 +15,7 @@ use ha_doctor::{Code, Finding};
 use ha_fence::{DevicesFile, Fencer};
 use ha_model::Resolved;
 use ha_status::FleetView;
+use ha_support::clock;
 use ha_support::text::counted;
 use tokio::time::Instant;
 
@@ -38,6 +39,8 @@ struct Answer<'a> {
     level: &'a str,
     /// Why the level did not report a power state, or `None` if it did.
     error: Option<String>,
+    /// How and why the level was too slow.
+    slowness: Option<String>,
 }
 
 /// Asks every fence level for its power state, except in `observe` mode, where no device is contacted. If the devices
@@ -101,11 +104,13 @@ async fn ask_levels<'a>(
 ) -> Vec<Answer<'a>> {
     stream::iter(levels)
         .map(|&(host, level)| async move {
+            let began = clock::now();
             let failure = fencer.power_status(host, level).await.err();
             Answer {
                 host,
                 level,
                 error: failure.map(|failure| failure.message),
+                slowness: fencer.slowness(host, level, clock::now() - began),
             }
         })
         .buffer_unordered(PARALLEL_MAX)
@@ -198,7 +203,7 @@ fn judge_answers(
     findings
 }
 
-/// Reports the failed levels among the answers of one host. A failure is only a warning if the host has a fallback, or
+/// Reports the failed and the slow levels among the answers of one host. A failure is only a warning if the host has a fallback, or
 /// if the decider would not fence the host anyway.
 fn judge_failed_levels(
     answers: &[Answer<'_>],
@@ -220,15 +225,22 @@ fn judge_failed_levels(
 
     let mut findings = Vec::new();
     for answer in answers {
-        let Some(error) = &answer.error else { continue };
-        let found = format!(
-            "{}: {} does not report its power state: {error}",
-            host.name, answer.level
-        );
-        let finding = Code::device_unavailable
-            .found(found)
-            .of_hosts(&[host.name.to_owned()]);
-        findings.push(finding.tolerated_if(has_fallback || host.is_exempt));
+        let subject = format!("{}: {}", host.name, answer.level);
+        let finding = match (&answer.error, &answer.slowness) {
+            (None, None) => continue,
+            (None, Some(slowness)) => Code::device_slow.found(format!("{subject} {slowness}")),
+            (Some(error), slowness) => {
+                let mut found = format!("{subject} does not report its power state: {error}");
+                if let Some(slowness) = slowness {
+                    found += &format!("; it {slowness}");
+                }
+                Code::device_unavailable
+                    .found(found)
+                    .tolerated_if(has_fallback)
+            }
+        };
+        let finding = finding.of_hosts(&[host.name.to_owned()]);
+        findings.push(finding.tolerated_if(host.is_exempt));
     }
     findings
 }
@@ -282,6 +294,7 @@ mod tests {
                 host: "a",
                 level,
                 error,
+                slowness: None,
             });
             let findings: Vec<_> = judge_answers(answers.into(), 3, None, &records)
                 .into_iter()
