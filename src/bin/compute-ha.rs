@@ -47,7 +47,7 @@ enum Command {
     /// Write the fence devices file from another tool's list of BMCs, or from their addresses; switches nothing
     ImportDevices(import_devices::ImportArgs),
 
-    /// Show current problems, and each host's storage and gateway status
+    /// Show current problems and one line for each host, with details for the named hosts and those in trouble
     Status(status::StatusArgs),
 
     /// Show past events, such as storage outages and silent hosts, with times and durations
@@ -86,6 +86,12 @@ enum Command {
 
     /// List the running deciders and the open and recent host failures, or show one failure's timeline. Read-only
     Incidents(failover::IncidentsArgs),
+
+    /// List the periods in which guests were down, whatever the cause, with totals by project. Read-only
+    Outages(failover::OutagesArgs),
+
+    /// Begin no fence without approval until a given time, for example during network work; end or show that pause
+    Pause(failover::PauseArgs),
 
     /// Allow the decider to fence or drain the hosts of these incidents; for a fenced host, retry the evacuations that
     /// were refused, found no room, failed or are stuck
@@ -167,7 +173,10 @@ const TASKS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Run a service", &["decide", "serve"]),
-    ("Monitor", &["status", "events", "coverage", "explain"]),
+    (
+        "Monitor",
+        &["status", "events", "outages", "coverage", "explain"],
+    ),
     (
         "Handle an incident",
         &["incidents", "approve", "confirm-off", "recover", "abandon"],
@@ -254,6 +263,8 @@ fn main() -> ExitCode {
         Command::Coverage(args) => failover::coverage(&config, &args),
         Command::Explain(args) => failover::explain(&config, &args),
         Command::Incidents(args) => failover::incidents(&config, &args),
+        Command::Outages(args) => failover::outages(&config, &args),
+        Command::Pause(args) => failover::pause(&config, &args),
         Command::Approve(args) => failover::approve(&config, &args),
         Command::ConfirmOff(args) => failover::confirm_off(&config, &args),
         Command::Recover(args) => failover::recover(&config, &args),

@@ -16,7 +16,7 @@ use super::schema::{self, quiet_layout};
 use super::session::{Access, DbSession, DbTarget, values};
 
 /// The tables that only the decider and the operator's commands write.
-const JOURNAL_TABLES: [&str; 8] = [
+const JOURNAL_TABLES: [&str; 9] = [
     "ha_assessment",
     "ha_command",
     "ha_decider",
@@ -25,6 +25,7 @@ const JOURNAL_TABLES: [&str; 8] = [
     "ha_incident",
     "ha_journal",
     "ha_lease",
+    "ha_outage",
 ];
 
 const WRITE_PRIVILEGES: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
@@ -388,10 +389,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_table_of_the_decider_migration_is_closed_to_the_collector() {
-        let created = include_str!("sql/003_decider.sql")
-            .split("CREATE TABLE IF NOT EXISTS ")
-            .skip(1);
+    fn every_table_of_the_decider_migrations_is_closed_to_the_collector() {
+        let created = [
+            include_str!("sql/003_decider.sql"),
+            include_str!("sql/009_outages.sql"),
+        ]
+        .into_iter()
+        .flat_map(|sql| sql.split("CREATE TABLE IF NOT EXISTS ").skip(1));
         let mut tables: Vec<String> = created
             .map(|rest| rest.split(' ').next().unwrap().to_owned())
             .collect();

@@ -158,7 +158,6 @@ pub(super) fn run(
     store_host_record(state, &mut output.report, &case);
     if let Some(incident) = incident {
         let before = stored_incident.as_ref();
-        report_new_downtimes(&mut output.report, before, &incident);
         store_incident(state, &mut output.report, before, incident);
     }
     journal_events(&mut output.report, case, incident_id, events);
@@ -502,18 +501,6 @@ fn store_host_record(state: &mut State, report: &mut Report, case: &Case) {
         .hosts
         .insert(case.name.clone(), case.record.clone());
     report.write_host(&case.name, &case.record);
-}
-
-/// Reports the downtime of each guest that runs on its new host now, and did not in the incident as it was `before`.
-fn report_new_downtimes(report: &mut Report, before: Option<&Incident>, incident: &Incident) {
-    for (id, instance) in &incident.instances {
-        let was_running = before
-            .and_then(|before| before.instances.get(id))
-            .is_some_and(|earlier| earlier.running_at.is_some());
-        if !was_running {
-            report.downtimes.extend(incident.downtime(instance));
-        }
-    }
 }
 
 /// Puts the incident back into the state unless it is closed. Has the report commit it if it differs from `before`.

@@ -9,6 +9,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `coverage` | what a failure of each host would lead to |
+//! | `outages` | when each guest stopped working, and when it ran again |
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
 //! | `alarm` | the escalation of guests that are down, whatever their host's verdict |
 //! | `incident` | the phases of an incident, its watchdog, and the operator's commands |
@@ -36,6 +37,8 @@ mod incident;
 mod judge;
 mod ledger;
 mod memory;
+pub mod outages;
+mod pause;
 mod report;
 mod step;
 mod survey;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +37,6 @@ pub struct Report {
     pub fenced_copies: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
     pub previews: Vec<Preview>,
-    /// The downtime of each guest that this step found running on its new host.
-    pub downtimes: Vec<Duration>,
     /// The instances that have been journalled as running on several hosts, and still do.
     pub duplicates: BTreeSet<String>,
 }

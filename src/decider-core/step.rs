@@ -637,6 +637,7 @@ fn record_device_check(
             system_uuid: None,
             ceph: None,
             log: None,
+            slowness: None,
         };
         devices.all_levels().map(failed).collect()
     });

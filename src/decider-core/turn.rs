@@ -37,6 +37,7 @@ use super::memory::services::Services;
 use super::report::EventKind;
 use super::survey::host_instances::HostInstances;
 use super::survey::sampling::Scope;
+use crate::{Resident, Server};
 
 /// How long a confirmation of the fence counts as recent.
 const CONFIRMATION_AGE_MAX: Duration = seconds(60);
@@ -273,6 +274,9 @@ impl Turn<'_> {
         message: String,
     ) {
         self.journal(EventKind::Closed, format!("{ending}: {message}"));
+        if !incident.is_drain() {
+            incident.residents = self.host_instances().map(list_residents);
+        }
         let at = self.timer.now;
         incident.closed = Some(Closure {
             at,
@@ -280,6 +284,18 @@ impl Turn<'_> {
             message,
         });
     }
+}
+
+fn list_residents(host_instances: HostInstances<'_>) -> BTreeMap<String, Resident> {
+    let describe = |server: &Server| {
+        let guest = host_instances.own_guest(&server.id);
+        let resident = Resident {
+            name: server.name.clone(),
+            is_running: guest.is_some_and(|guest| guest.is_current && guest.is_active()),
+        };
+        (server.id.clone(), resident)
+    };
+    host_instances.residents().map(describe).collect()
 }
 
 // Effects.

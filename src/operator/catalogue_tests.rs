@@ -5,12 +5,13 @@ use std::fs;
 use std::path::Path;
 
 use ha_decider_core::coverage::{HostFailure, Protection};
+use ha_decider_core::outages::{OutageCause, OutageState};
 use ha_decider_core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
 use ha_status::ProblemKind;
 use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 13] = [
     "../status",
     "../status/events",
     "../status/fleet",
@@ -18,6 +19,8 @@ const SOURCES: [&str; 11] = [
     "../status/query",
     "../status/text",
     "../standalone/demo",
+    "failover_events.rs",
+    "incident_instances.rs",
     "incident_summary.rs",
     "dashboard",
     "dashboard/failover",
@@ -45,7 +48,12 @@ fn decider_keys() -> Vec<String> {
         .chain(Gate::ALL.map(|name| format!("gate-{name}")))
         .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
         .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
-        .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
+        .chain(
+            ["evacuable", "excluded", "reported", "stayed"]
+                .map(|name| format!("evacuation-{name}")),
+        )
+        .chain(OutageCause::ALL.map(|name| format!("cause-{name}")))
+        .chain(OutageState::ALL.map(|name| format!("outage-{name}")))
         .chain(HostFailure::ALL.map(|name| format!("failure-{name}")))
         .chain(Protection::ALL.map(|name| format!("protection-{name}")))
         .collect()

@@ -113,6 +113,7 @@ pub(crate) fn title(language: Language, incident: &Incident) -> String {
 pub(crate) fn situation(language: Language, incident: &Incident) -> String {
     let mut total: usize = 0;
     let mut recovered: usize = 0;
+    let mut moved: usize = 0;
     for instance in incident.instances.values() {
         match instance.state {
             InstanceState::Deleted => {}
@@ -122,14 +123,24 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
                 recovered += 1;
                 total += 1;
             }
+            InstanceState::Moved => {
+                moved += 1;
+                total += 1;
+            }
             _ => total += 1,
         }
     }
     let key = match &incident.closed {
         Some(closure) => closed_situation_key(incident, closure.ending),
-        None => open_situation_key(incident, total),
+        None => open_situation_key(incident, total, moved),
     };
-    tr!(language, key, count = recovered, total = total)
+    tr!(
+        language,
+        key,
+        count = recovered,
+        moved = moved,
+        total = total
+    )
 }
 
 /// Returns the key of the message that describes how an incident ended.
@@ -145,7 +156,7 @@ fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
 }
 
 /// Returns the key of the message that describes an open incident's phase.
-fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static str {
+fn open_situation_key(incident: &Incident, instance_count: usize, moved: usize) -> &'static str {
     // `levels_off` lists the fence devices that may have been told to power the host off, and are not yet on again.
     let is_powered_on = incident.fence.is_none() && incident.levels_off.is_empty();
     match incident.phase {
@@ -160,6 +171,7 @@ fn open_situation_key(incident: &Incident, instance_count: usize) -> &'static st
         Phase::Fenced => "situation-fenced",
         // No instances are known until the decider has listed them.
         Phase::Evacuating if instance_count == 0 => "situation-listing",
+        Phase::Evacuating if moved > 0 => "situation-checking",
         Phase::Evacuating => "situation-evacuating",
         Phase::Evacuated => "situation-evacuated",
         // During its probation, the host must stay healthy for a while before it is enabled again.

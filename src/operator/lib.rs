@@ -10,5 +10,8 @@ mod coverage_text;
 mod coverage_update;
 pub mod dashboard;
 pub mod doctor;
+mod failover_events;
 mod fleet_status;
+mod incident_instances;
 mod incident_summary;
+mod outages;

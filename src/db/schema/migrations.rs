@@ -63,6 +63,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/008_drop_legacy_hosts.sql"),
         mysql: include_str!("../sql/008_drop_legacy_hosts.sql"),
     },
+    Migration {
+        description: "add ha_outage",
+        sqlite: include_str!("../sql/009_outages.sql"),
+        mysql: include_str!("../sql/009_outages.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -194,6 +199,7 @@ mod tests {
             "08b8643d3b2f7411",
             "240d32470e80bd93",
             "319754ad1cacf79d",
+            "16e2e62266b9405b",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -210,6 +216,7 @@ mod tests {
             "71163a09012030cb",
             "8d4e620ccd154c9d",
             "8d4e620ccd154c9d",
+            "b70c8e43a09cb50d",
             "b70c8e43a09cb50d",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());

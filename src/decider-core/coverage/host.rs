@@ -3,6 +3,8 @@
 //! This module runs the real gates on the host's simulated death, and translates the cause of each closed gate into a
 //! finding for the report.
 
+use ha_model::Name;
+
 use super::failures::FenceWithoutBmc;
 use super::reasons::{Finding, Reason};
 use super::rehearsal::CaseBuilder;

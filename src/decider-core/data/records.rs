@@ -16,7 +16,7 @@ use super::causes::Cause;
 use super::cloud::Crash;
 use super::queue::Departure;
 use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
-use super::timer::{Timer, between, seconds};
+use super::timer::{Timer, seconds};
 
 /// The period of the rate limit on restarts of a crashed guest.
 const RESTART_PERIOD: Duration = seconds(3600);
@@ -131,6 +131,9 @@ pub struct HostRecord {
     pub is_abandoned: bool,
     /// The guest crashes on this host that were handled within the last hour.
     pub crashes: Vec<PastCrash>,
+    /// Why each power level that was too slow in the last device check was so, by level ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub slow_levels: BTreeMap<String, String>,
     /// The ID of the latest boot that has been handled, meaning that the guests to restart after it are known.
     pub boot_id: Option<String>,
     /// When the agent first listed the guests that were stopped after that boot. It is not the time of their stop.
@@ -427,7 +430,20 @@ pub struct Incident {
     /// The reserved hosts that were asked to make room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserves: Vec<Reserve>,
+    /// While the host is only observed, when someone else first requested an evacuation from it, by Nova's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evacuated_by_others_at: Option<UtcTime>,
+    /// The instances that Nova had on the host when the incident was closed, by UUID. None if they were not listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub residents: Option<BTreeMap<String, Resident>>,
     pub closed: Option<Closure>,
+}
+
+/// An instance that has stayed on an incident's host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Resident {
+    pub name: String,
+    pub is_running: bool,
 }
 
 /// The entries of a storage fence.
@@ -501,21 +517,26 @@ pub struct Reserve {
 }
 
 impl Incident {
+    /// When it began, as an operator sees it. A reboot is noticed only once it is over, so `failed_at` is just a lower
+    /// bound there.
+    pub fn began_at(&self) -> UtcTime {
+        if self.verdict == Verdict::Rebooted {
+            self.opened_at
+        } else {
+            self.failed_at
+        }
+    }
+
+    /// When the host returned by itself, if its absence was seen and can therefore be timed.
+    pub fn timed_return(&self) -> Option<UtcTime> {
+        self.returned_at.filter(|at| *at > self.began_at())
+    }
+
     /// When the incident's phase, an instance or a goal last changed.
     pub(crate) fn changed_at(&self) -> UtcTime {
         let times = self.instances.values().map(|instance| instance.since);
         let goals = self.ledger.values().map(|entry| entry.since);
         times.chain(goals).fold(self.phase_since, Ord::max)
-    }
-
-    /// Returns the time from the host's failure until the guest ran on its new host, without the guest's own boot.
-    pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
-        let stopped_at = match self.fenced_at {
-            // In a drill the host is healthy, so its guests keep running until the fence.
-            Some(fenced_at) if self.drill.is_some() => fenced_at,
-            _ => self.failed_at,
-        };
-        Some(between(stopped_at, instance.running_at?))
     }
 
     pub(crate) fn has_need(&self, code: NeedCode) -> bool {

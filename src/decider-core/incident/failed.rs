@@ -13,6 +13,7 @@ use crate::fence::{fencing, storage_fence};
 use crate::guests::placement;
 use crate::host::observing;
 use crate::ledger;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Announcement, Assessment, BLOCKED_MAX, Cause, CephClients, Ending, EventKind, Gate, GateReport,
@@ -70,6 +71,9 @@ pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) 
             .migration_floor
             .get_or_insert(host_instances.last_evacuation_id());
         ledger::update_goals(turn, incident, host_instances);
+        if turn.case.mode() == Mode::Observe {
+            compare_with_other_evacuator(turn, incident, host_instances);
+        }
         let lost_disks = turn.case.host.lost_disks();
         turn.case.impact = Some(host_instances.impact(&lost_disks, Some(incident)));
         incident.lacks_room =

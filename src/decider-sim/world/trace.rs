@@ -3,6 +3,7 @@
 //! A test asserts on facts such as `n1 power_off bmc`, so that rewording a message does not break it. In the log, `*`
 //! marks what the simulation did, and `>` the answer to an operator's command. All other lines are journal events.
 
+use ha_decider_core::outages::Outage;
 use ha_decider_core::{
     Action, Answer, Assessment, DrainReport, DrillReport, Event, EventKind, Incident, Opener,
     Request, Response,
@@ -133,9 +134,12 @@ impl Trace {
             if !has_same_state {
                 self.fact(now, format!("{id} is {}", instance.state));
             }
-            let was_running = before.is_some_and(|before| before.running_at.is_some());
-            if !was_running && let Some(downtime) = new.downtime(instance) {
-                self.fact(now, format!("{id} was down {}", downtime.as_secs()));
+        }
+        for outage in Outage::of_stored_incident(new) {
+            let before = old.and_then(|old| old.instances.get(&outage.instance));
+            if before.is_none_or(|before| before.running_at.is_none()) {
+                let seconds = outage.seconds(outage.started_at).floor();
+                self.fact(now, format!("{} was down {seconds}", outage.instance));
             }
         }
     }

@@ -442,6 +442,14 @@ impl Driver {
                 state,
                 &self.facts,
             );
+            term.outages.poll(
+                &self.connection,
+                journal,
+                term.token,
+                setup,
+                state,
+                &self.facts,
+            )?;
         }
         // If this commit fails, the next term detects the blockers again, so no journal entry is lost.
         term.update_blockers(journal, &setup.policy, &self.facts)

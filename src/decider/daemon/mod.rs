@@ -34,6 +34,7 @@ mod guard;
 mod health;
 mod leadership;
 pub mod live;
+mod outages;
 mod outbox;
 mod policy;
 mod setup;

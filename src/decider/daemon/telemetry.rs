@@ -1,6 +1,6 @@
 //! Declares the decider's metrics, and logs its journal entries.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ha_decider_core::coverage::Blocker;
 use ha_decider_core::{
@@ -61,7 +61,7 @@ metrics! {
         "Duration of one pass: lease, evidence, decision and journal commit")
         .buckets(&[0.005, 0.025, 0.1, 0.5, 1.0, 3.0, 10.0]);
     DOWNTIMES = Histogram::new("ceilometer_ha_decider_instance_downtime_seconds", &[],
-        "Time from a host's failure until an evacuated guest ran on its new host")
+        "Duration of each outage after which the guest ran again, whatever its cause")
         .buckets(&[10.0, 15.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0, 900.0]);
 }
 
@@ -88,11 +88,12 @@ pub(super) fn record_evidence_read(began: Instant, hosts: usize) {
     HOSTS_READ.add(&[], hosts);
 }
 
+pub(super) fn record_downtime(seconds: f64) {
+    DOWNTIMES.observe(&[], Duration::from_secs_f64(seconds));
+}
+
 /// Updates the leader-only metrics.
 pub(super) fn set_leader_metrics(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
-    for downtime in &report.downtimes {
-        DOWNTIMES.observe(&[], *downtime);
-    }
     let compute_hosts = facts.hosts.values().filter(|host| host.is_compute).count();
     metrics::change(|| {
         set_verdict_metrics(report, compute_hosts);

@@ -25,7 +25,7 @@ use super::coverage::Schedule;
 use super::executor::Executor;
 use super::guard::Permit;
 use super::live::PreviewPublisher;
-use super::telemetry;
+use super::{outages, telemetry};
 use crate::journal::{Journal, JournalError};
 
 /// One leadership term. Dropping the term cancels its read actions, revokes its permit and discards any later replies.
@@ -45,6 +45,8 @@ pub(super) struct Term {
     pub(super) state: Option<State>,
     /// The background report on which instances a failover would protect.
     pub(super) coverage: Schedule,
+    /// The background record of the guests' outages.
+    pub(super) outages: outages::Schedule,
     /// The conditions that would currently block a failover.
     pub(super) blockers: Blockers,
     /// The running actions that only read. Unlike effects, they are cancelled when the term ends.
@@ -75,6 +77,7 @@ impl Term {
         Term {
             token,
             permit,
+            outages: outages::Schedule::new(&stored),
             state: Some(State::restore(stored)),
             relied_on: BTreeSet::new(),
             hosts_in_shared_outage: 0,

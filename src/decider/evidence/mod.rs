@@ -18,6 +18,7 @@
 //! | `coverage` | reads what only the coverage report needs |
 //! | `crashes` | finds crashed guests |
 //! | `duplicates` | finds guests that run on two hosts |
+//! | `outages` | reads what only the record of outages needs |
 //!
 //! The view `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it aggregates
 //! the probes of the whole fleet even when a query selects one host. Instead, the `host` module applies that view's
@@ -31,6 +32,7 @@ mod duplicates;
 mod guests;
 mod host;
 mod late;
+mod outages;
 mod rows;
 mod trouble;
 
@@ -53,6 +55,7 @@ pub use self::duplicates::duplicates;
 pub use self::guests::{complete_polls, guest_list, guests};
 pub use self::host::Topology;
 use self::late::LateHosts;
+pub use self::outages::{labels, stopped_by_reboot};
 pub use self::trouble::guest_trouble;
 
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new

@@ -87,6 +87,40 @@ impl Journal {
         Ok(found.pop())
     }
 
+    /// Returns up to `limit` incidents with an ID greater than `id`, in order.
+    pub async fn incidents_after(
+        &self,
+        id: u64,
+        limit: u32,
+    ) -> Result<Vec<Incident>, JournalError> {
+        let text = "SELECT id, record FROM ha_incident WHERE id > ? ORDER BY id LIMIT ?";
+        let values = values![number(id), i64::from(limit)];
+        self.read_incidents("failed to list incidents", text, values)
+            .await
+    }
+
+    /// Returns the ID, the host and the time of the fence of each incident whose host was fenced in this period.
+    pub async fn fences(
+        &self,
+        since: UtcTime,
+        until: UtcTime,
+    ) -> Result<Vec<(u64, String, UtcTime)>, JournalError> {
+        let text = "SELECT id, host, fenced_at FROM ha_incident \
+             WHERE (closed_at IS NULL OR closed_at >= ?) AND fenced_at BETWEEN ? AND ?";
+        let values = values![
+            since.unix_micros(),
+            since.unix_micros(),
+            until.unix_micros()
+        ];
+        let rows: Vec<(i64, String, i64)> = query!(self.reader, |session| {
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
+        })?;
+        let fences = rows.into_iter();
+        Ok(fences
+            .map(|(id, host, at)| (id.cast_unsigned(), host, UtcTime::from_unix_micros(at)))
+            .collect())
+    }
+
     /// Returns the ID of the host's incident that was open at the given time.
     pub async fn incident_at(&self, host: &str, at: UtcTime) -> Result<Option<u64>, JournalError> {
         let text = "SELECT max(id) FROM ha_incident \

@@ -17,6 +17,7 @@
 //! | `queue` | operator commands and their answers |
 //! | `published` | further data that the leader publishes |
 //! | `history` | reads of incidents, entries and assessments |
+//! | `outages` | the guests' outages |
 //! | `prune` | deletion of old entries |
 
 mod amendments;
@@ -27,6 +28,7 @@ mod error;
 mod handle;
 mod history;
 mod lease;
+mod outages;
 mod prune;
 mod published;
 mod queue;
@@ -39,4 +41,5 @@ pub use self::error::JournalError;
 pub use self::handle::Journal;
 pub use self::history::{Entry, IncidentFilter};
 pub use self::lease::{LEASE_DURATION, Tenure};
+pub use self::outages::OutageFilter;
 pub use self::queue::{COMMAND_TIMEOUT, Ticket};

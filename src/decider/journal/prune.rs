@@ -36,8 +36,8 @@ impl Journal {
     }
 }
 
-/// Deletes one batch each of the entries, assessments and closed incidents that are older than `before`, in
-/// microseconds.
+/// Deletes one batch each of the entries, assessments, closed incidents and ended outages that are older than
+/// `before`, in microseconds.
 async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, StoreError> {
     // Keep the newest entry, so that its ID is not reused, and the entries of open or recently closed incidents.
     let entries = "recorded_at < ? AND id < (SELECT max(id) FROM ha_journal) \
@@ -49,6 +49,7 @@ async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, Sto
     let mut deleted = delete_batch(session, "ha_journal", entries, values![before, before]).await?;
     deleted += delete_batch(session, "ha_assessment", assessments, values![before]).await?;
     deleted += delete_batch(session, "ha_incident", "closed_at < ?", values![before]).await?;
+    deleted += delete_batch(session, "ha_outage", "ended_at < ?", values![before]).await?;
     Ok(deleted)
 }
 

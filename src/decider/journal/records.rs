@@ -8,7 +8,7 @@
 
 use ha_db::error::StoreError;
 use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
-use ha_decider_core::{Incident, Stored, Write};
+use ha_decider_core::{FleetRecord, Incident, Stored, Write};
 use ha_model::UtcTime;
 use serde::Serialize;
 
@@ -62,6 +62,17 @@ pub(super) async fn load(session: &mut DbSession) -> Result<Stored, JournalError
         amendment.apply(&mut stored.fleet, &guest);
     }
     Ok(stored)
+}
+
+/// Loads the fleet's record, without the amendments to its evacuations.
+pub(super) async fn load_fleet(session: &mut DbSession) -> Result<FleetRecord, JournalError> {
+    let sql = "SELECT record FROM ha_decider_record WHERE kind = ?";
+    let operation = "failed to load the decider's records";
+    let rows: Vec<String> = session.fetch_all(operation, sql, values![FLEET]).await?;
+    match rows.first() {
+        Some(json) => decode(RECORDS.name, "the fleet", json),
+        None => Ok(FleetRecord::default()),
+    }
 }
 
 /// Runs a query for the `id` and `record` of incidents, and applies their amendments. The session must be in a
@@ -170,7 +181,7 @@ fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
         ("cluster", columns::name(&incident.cluster).into()),
         ("state", incident.state().into()),
         ("verdict", incident.verdict.as_str().into()),
-        ("failed_at", incident.failed_at.unix_micros().into()),
+        ("failed_at", incident.began_at().unix_micros().into()),
         ("opened_at", incident.opened_at.unix_micros().into()),
         ("fenced_at", fenced_at.into()),
         ("closed_at", closed_at.into()),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use ha_decider_core::outages::{Outage, OutageCause, OutageState};
 use ha_decider_core::{Mode, Verdict};
 use ha_model::{UtcTime, as_text};
 use ha_support::text::sanitize;
@@ -62,6 +63,43 @@ pub(crate) struct Event {
     pub(crate) verdict: Option<Verdict>,
     pub(crate) state: Option<&'static str>,
     pub(crate) remedy: Option<Remedy>,
+    /// The outages of the incident's guests, or the one of a crashed guest.
+    pub(crate) outages: Vec<GuestOutage>,
+}
+
+/// One guest's outage at the time of sending.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct GuestOutage {
+    instance: String,
+    name: String,
+    project: String,
+    cause: OutageCause,
+    state: OutageState,
+    #[serde(serialize_with = "as_text")]
+    started_at: UtcTime,
+    #[serde(serialize_with = "as_text")]
+    ended_at: Option<UtcTime>,
+    /// None while the guest is down.
+    seconds: Option<f64>,
+    resumed_on: Option<String>,
+    remaining: String,
+}
+
+impl From<Outage> for GuestOutage {
+    fn from(outage: Outage) -> Self {
+        GuestOutage {
+            seconds: outage.ended_at.map(|at| outage.seconds(at)),
+            instance: outage.instance,
+            name: outage.name,
+            project: outage.project,
+            cause: outage.cause,
+            state: outage.state,
+            started_at: outage.started_at,
+            ended_at: outage.ended_at,
+            resumed_on: outage.resumed_on,
+            remaining: outage.remaining,
+        }
+    }
 }
 
 /// The command that an operator can run to resolve a pending decision.
@@ -232,11 +270,28 @@ impl Event {
         if self.mode == Mode::Observe && self.kind == Kind::Opened {
             lines.push("In observe mode, nothing is fenced or evacuated.".to_owned());
         }
+        lines.extend(self.outages_line());
         if let Some(Remedy { condition, command }) = &self.remedy {
             lines.push(format!("Run {condition}: {command}"));
         }
         lines.push(self.details_line());
         lines.join("\n  ")
+    }
+
+    /// The line that sums up the guests' outages; None if there is none.
+    fn outages_line(&self) -> Option<String> {
+        let count = self.outages.len();
+        let durations = self.outages.iter().filter_map(|outage| outage.seconds);
+        let ongoing = count - durations.clone().count();
+        match durations.reduce(f64::max) {
+            _ if count == 0 => None,
+            Some(longest) if ongoing == 0 => Some(format!(
+                "Outages of guests: {count}, the longest {longest:.0} s"
+            )),
+            _ => Some(format!(
+                "Outages of guests: {count}, of which {ongoing} go on"
+            )),
+        }
     }
 
     /// The line that names the command that shows more about this event.
@@ -245,7 +300,7 @@ impl Event {
             return format!("Details: compute-ha incidents {}", self.incident);
         }
         match self.kind {
-            Kind::Crash => "Details: compute-ha events".to_owned(),
+            Kind::Crash => "Details: compute-ha outages".to_owned(),
             Kind::Duplicate => "Details: compute-ha status".to_owned(),
             _ => "Details: compute-ha doctor".to_owned(),
         }

@@ -1,15 +1,16 @@
-//! `compute-ha events`: lists state changes and Nova notifications in a time range.
+//! `compute-ha events`: lists state changes, fences, outages and Nova's notifications in a time range.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
+use ha_decider::journal::Journal;
 use ha_model::{Resolved, TimeRangeError, parse_time_range};
 use ha_status::i18n::Language;
 use ha_status::{Contested, Event};
 use ha_support::clock;
 
 use super::{Failure, with_database};
-use crate::fleet_status;
+use crate::{failover_events, fleet_status};
 
 /// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
@@ -48,7 +49,10 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
         let events = with_database(what, database, async |database| {
-            read_events(database, args).await
+            let journal = Journal::new(&settings.database.connection)?;
+            let events = read_events(database, &journal, args).await;
+            journal.close().await;
+            events
         })
         .await?;
         let text = format::text(args.format, &events, |options| {
@@ -59,7 +63,11 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
 }
 
 /// Reads the events. Fails if `--host` is unknown or ambiguous.
-async fn read_events(database: &Database, args: &EventsArgs) -> Result<Vec<Event>, Failure> {
+async fn read_events(
+    database: &Database,
+    journal: &Journal,
+    args: &EventsArgs,
+) -> Result<Vec<Event>, Failure> {
     let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
@@ -99,6 +107,7 @@ async fn read_events(database: &Database, args: &EventsArgs) -> Result<Vec<Event
             until,
         );
     }
+    failover_events::add(&mut events, journal, language, range, host).await?;
     // A host that is not in the current state may still have events, so its name alone is not an error.
     if let Some(host) = host
         && status.resolve(host) == Resolved::Unknown

@@ -34,12 +34,12 @@ use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::incident_summary::{FleetWithIncidents, summarize};
 
-/// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
+/// Read-only API for the data shown by `compute-ha status`, `events`, `incidents`, `outages` and `coverage`.
 #[derive(OpenApi)]
 #[openapi(
     paths(fleet, hosts, host, instances, events, follow_events, agents,
         super::failover::api::deciders, super::failover::api::incidents, super::failover::api::incident,
-        super::coverage::api::coverage),
+        super::outages::outages, super::coverage::api::coverage),
     info(title = "compute-ha"),
     security((), ("token" = [])),
     modifiers(&BearerScheme, &SchemaAliases)

@@ -33,9 +33,10 @@ static ASSET_VERSION: LazyLock<u64> =
     LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
 
 /// The navigation entries: the path and the title's message key.
-const PAGES: [(&str, &str); 5] = [
+const PAGES: [(&str, &str); 6] = [
     ("", "page-fleet"),
     ("incidents", "page-incidents"),
+    ("outages", "page-outages"),
     ("coverage", "page-coverage"),
     ("events", "page-events"),
     ("pipeline", "page-pipeline"),

@@ -20,6 +20,7 @@ mod fleet;
 mod host;
 mod layout;
 mod live;
+mod outages;
 mod pages;
 mod pipeline;
 mod series;

@@ -31,7 +31,7 @@ use tower_http::compression::CompressionLayer;
 use super::access::{self, Access, Peer};
 use super::context::Banner;
 use super::snapshot::SnapshotCache;
-use super::{api, backpressure, coverage, failover, layout, live, pages, tls};
+use super::{api, backpressure, coverage, failover, layout, live, outages, pages, tls};
 
 /// Maximum number of concurrent connections. Each open page may hold one connection, and additional clients must wait.
 /// The value stays well below the usual limit of 1,024 file descriptors.
@@ -157,6 +157,7 @@ fn build_router(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) 
         .route("/hosts/{host}", get(pages::host))
         .route("/incidents", get(failover::handlers::incidents))
         .route("/incidents/{id}", get(failover::handlers::incident))
+        .route("/outages", get(outages::page))
         .route("/coverage", get(coverage::page))
         .route("/events", get(pages::events))
         .route("/pipeline", get(pages::pipeline))
@@ -196,6 +197,7 @@ fn api_routes() -> Router<Arc<SnapshotCache>> {
         .route("/v1/deciders", get(failover::api::deciders))
         .route("/v1/incidents", get(failover::api::incidents))
         .route("/v1/incidents/{id}", get(failover::api::incident))
+        .route("/v1/outages", get(outages::outages))
         .route("/v1/coverage", get(coverage::api::coverage))
         .route("/v1/openapi.json", get(api::description))
 }

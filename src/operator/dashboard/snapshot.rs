@@ -27,8 +27,9 @@ use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use super::coverage_cache::CoverageCache;
-use super::failover_cache::FailoverCache;
+use super::failover_cache::{FailoverCache, or_empty};
 use super::tracker::{Overview, Tracker};
+use crate::failover_events;
 use crate::fleet_status::{self, CHUNK_HOSTS};
 
 /// The pause between two polls for changes.
@@ -312,11 +313,15 @@ impl SnapshotCache {
         host: Option<&str>,
     ) -> Result<Vec<Event>, Arc<str>> {
         let changes = self.changes(range, host).await?;
-        self.events_from_changes(language, snapshot, range, host, &changes)
-            .await
+        let mut events = self
+            .events_from_changes(language, snapshot, range, host, &changes)
+            .await?;
+        let journal = self.failover.journal()?;
+        or_empty(failover_events::add(&mut events, journal, language, range, host).await)?;
+        Ok(events)
     }
 
-    /// Like [`Self::events`], for changes that have already been read.
+    /// Like [`Self::events`] without the fences and outages, for changes that have already been read.
     pub(super) async fn events_from_changes(
         &self,
         language: Language,

@@ -185,7 +185,9 @@ fn index_hosts(view: &FleetView) -> KnownHosts<'_> {
 }
 
 fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
-    events.sort_by(|a, b| b.at.cmp(&a.at).then(a.kind.cmp(&b.kind)));
+    // Nova launches a guest paused and then resumes it, and both changes may arrive at the same time.
+    let is_paused = |event: &Event| event.subject.as_deref() == Some("paused");
+    events.sort_by_key(|event| (Reverse(event.at), event.kind, is_paused(event)));
     events
 }
 
@@ -660,16 +662,18 @@ fn merged_event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
 
 /// Returns the key of an event's sentence in the message catalogue.
 fn sentence_key(kind: EventKind, subject: &str) -> &'static str {
-    // A `HostEvent` never has the kind `CollectorAway` or `Notification`. They only make the match exhaustive.
+    // A `HostEvent` has only the first of the kinds in each arm. The others make the match exhaustive.
     match kind {
         EventKind::StorageLost => "event-storage-lost",
         EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
         EventKind::HypervisorSilent => "event-libvirt",
         EventKind::GatewayLost if is_ping(subject) => "event-gateway-lost",
         EventKind::GatewayLost => "event-probe-lost",
-        EventKind::InstanceChanged | EventKind::Notification | EventKind::Omitted => {
-            "event-instance-changed"
-        }
+        EventKind::InstanceChanged
+        | EventKind::Notification
+        | EventKind::Omitted
+        | EventKind::HostFenced
+        | EventKind::GuestsDown => "event-instance-changed",
     }
 }
 

@@ -20,6 +20,10 @@ pub enum EventKind {
     StorageLost,
     /// No readings arrived from a host. History does not record whether the host or its collector was at fault.
     HostUnheard,
+    /// The decider fenced a host.
+    HostFenced,
+    /// Guests that should have worked were down.
+    GuestsDown,
     /// libvirt did not respond.
     HypervisorSilent,
     /// A host lost one gateway but still reached its storage.
@@ -56,4 +60,25 @@ pub struct Event {
     pub words: String,
     /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
     pub(crate) affected_instances: Vec<DependentInstance>,
+}
+
+impl Event {
+    /// An event about one host that has no subject.
+    pub fn of_host(
+        kind: EventKind,
+        at: UtcTime,
+        until: Option<UtcTime>,
+        host: String,
+        words: String,
+    ) -> Event {
+        Event {
+            at,
+            until,
+            kind,
+            hosts: vec![host],
+            subject: None,
+            words,
+            affected_instances: Vec::new(),
+        }
+    }
 }

@@ -18,6 +18,7 @@ mod lost_evacuations;
 mod moved_volumes;
 mod old_credential;
 mod operations;
+mod outages;
 mod outlets;
 mod ovn;
 mod power;

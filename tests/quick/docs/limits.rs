@@ -99,6 +99,7 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("instances with an open migration whose history a coverage report reads", &["HISTORIES_MAX"]),
     ("a response from OpenStack", &["BODY_BYTES_MAX"]),
     ("requests for one listing", &["PAGES_MAX"]),
+    ("outages in one report", &["OUTAGES_MAX"]),
     ("queued log lines", &["LINES_MAX"]),
     ("a log field; a syslog or journal message", &["TEXT_BYTES_MAX", "MESSAGE_BYTES_MAX"]),
     ("connections to the metrics port; their duration", &["CONNECTIONS_MAX", "CONNECTION_LIMIT"]),

@@ -123,6 +123,8 @@ const NOT_WAITS: &[&str] = &[
     "judge/ceph_witness::READ_AFTER",
     "ledger::BUSY_HISTORY_AFTER",
     "ledger::HISTORY_AFTER",
+    "outages/signs::AGENT_LEAD_MAX",
+    "outages/signs::STORAGE_LOSS_MIN",
     "lib::CELL_WAIT",
     "lib::POWER_OFF_PERIOD",
     "memory/journalled::NEED_PAUSE",

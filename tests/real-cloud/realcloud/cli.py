@@ -64,6 +64,10 @@ def parser() -> argparse.ArgumentParser:
     wait = add("wait", "wait until these instances write again")
     wait.add_argument("names", nargs="+")
     add("verify", "check the guests' disks, answers, ports, volumes and allocations").add_argument("names", nargs="*")
+    add("outages", "print, as JSON, the last write and QEMU's start for each restart of a guest").add_argument("name")
+    rival = add("masakari", "start Masakari with all nodes in one segment, or do what its monitor or operator would")
+    rival.add_argument("action", choices=["start", "notify", "end-maintenance"])
+    rival.add_argument("node", nargs="?", choices=MACHINES)
     timing = add("bench", "time failovers; this deletes other instances, and empties the product's database")
     timing.add_argument("kinds", nargs="+", choices=faults.FAULTS, metavar="FAULT")
     timing.add_argument("--runs", type=int, default=5)
@@ -186,6 +190,13 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             verify.wait_for_writes(lab, [it["id"] for it in Client().servers(options.names)])
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
+        case "outages":
+            print(json.dumps(verify.outages(lab, options.name)))
+        case "masakari" if options.action == "start":
+            masakari.start(lab)
+            masakari.register()
+        case "masakari":
+            (masakari.notify if options.action == "notify" else masakari.end_maintenance)(options.node)
         case "bench":
             bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel,
                       options.programs)

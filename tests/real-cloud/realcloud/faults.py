@@ -17,6 +17,12 @@ def power_loss(lab: Lab, node: str) -> None:
     machines.power_off(lab, node)
 
 
+def reset(lab: Lab, node: str) -> None:
+    """the node loses power for a moment, and boots 8 s later"""
+    machines.power_off(lab, node)
+    machines.power_on(lab, node, firmware_seconds=8)
+
+
 def storage_cut(lab: Lab, node: str) -> None:
     """the storage cable is pulled"""
     machines.set_links(node, ["storage"], "down")
@@ -113,5 +119,5 @@ def reconnect(lab: Lab, node: str) -> None:
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
-    for fault in [power_loss, power_cord, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
+    for fault in [power_loss, power_cord, reset, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
                   qemu_crash, daemons_hang, mount_loss]}

@@ -152,6 +152,13 @@ def qemu_start(lab: Lab, server: Json, first: Ack) -> list[float]:
     return [at for stamp in stamps if (at := datetime.fromisoformat(stamp).timestamp()) < first.time][-1:]
 
 
+def outages(lab: Lab, name: str) -> list[tuple[float, float]]:
+    """For each restart of a guest, the times of its last write and of its new QEMU's start."""
+    [server] = Client().servers([name])
+    boots = group_by_boot(read_acks(lab, server["id"]))
+    return [(old[-1].time, qemu_start(lab, server, new[0])[0]) for old, new in itertools.pairwise(boots)]
+
+
 def describe_restart(lab: Lab, server: Json, old: list[Ack], new: list[Ack], events: list[Event],
                      answers: list[float]) -> list[str]:
     """The events between two boots, timed from the old node's latest fault, or else from its last write."""

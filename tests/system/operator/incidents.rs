@@ -178,7 +178,7 @@ on_each_engine! {
                 "data-countdown",
                 "Observe mode changes nothing",
                 "last seen here",
-                ">web-1 ",
+                ">web-1</a>",
             ];
             texts
                 .iter()
@@ -203,6 +203,8 @@ on_each_engine! {
             "200:/v1/incidents/1",
             "400:/v1/incidents/one",
             "404:/v1/incidents/18446744073709551615",
+            "200:/v1/outages?project=demo",
+            "400:/v1/outages?since=never",
             "200:/v1/coverage",
         ]);
 

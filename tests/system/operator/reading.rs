@@ -60,6 +60,7 @@ on_each_engine! {
             ("/hosts/cut", "cut-a"),
             ("/events", "cut lost storage"),
             ("/incidents", "No open incidents"),
+            ("/outages", "Outages: 0"),
             ("/coverage", "No coverage report"),
             ("/pipeline", "ctl"),
             ("/readyz", "ok"),
@@ -71,6 +72,7 @@ on_each_engine! {
             ("/v1/agents", "plain"),
             ("/v1/deciders", "has_run"),
             ("/v1/incidents", "incidents"),
+            ("/v1/outages", "projects"),
             ("/v1/coverage", "hosts"),
         ] {
             for _ in 0..2 {
@@ -83,6 +85,8 @@ on_each_engine! {
             ("status --format json", "plain-a"),
             ("events --host cut", "cut-a"),
             ("incidents", "No "),
+            ("outages", "No such outage"),
+            ("pause", "not paused"),
             ("maintenance", "No host"),
             ("quarantine list --format json", "[]"),
             ("samples -m power.state", "plain-a"),

@@ -97,6 +97,26 @@ pub(super) async fn collector_on(site: &Loopback, scratch: &Scratch, lines: &str
     site.collector_with(&format!("{lines}\n[database]\nconnection = {connection}"))
 }
 
+/// Starts a decider in `observe` mode, and waits until it leads. Its files are in `directory`.
+pub(super) fn decider_on(scratch: &Scratch, directory: &Path) -> Process {
+    let config = directory.join("decider.conf");
+    let url = scratch.url.expose();
+    std::fs::write(
+        &config,
+        format!("[database]\nconnection = {url}\n[decider]\nhttp_listen =\n"),
+    )
+    .unwrap();
+    let mut command = Command::new(program("compute-ha"));
+    command.arg("decide").arg("--config-file").arg(config);
+    let decider = Process::start(&mut command, &directory.join("decider.log"));
+    decider.wait_for_log("now the leader");
+    wait_until("the decider to announce itself", || {
+        let text = printed(scratch, &["incidents"]);
+        text.contains("mode observe").then_some(()).ok_or(text)
+    });
+    decider
+}
+
 /// Runs one of the programs on a database, in a terminal of 80 columns.
 pub(super) fn run_on(scratch: &Scratch, name: &str, arguments: &[&str]) -> Output {
     let config = tempfile::NamedTempFile::new().unwrap();

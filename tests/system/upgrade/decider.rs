@@ -224,10 +224,29 @@ async fn resume_and_recover(scratch: &Scratch, release: &str) {
         ["enabled", "up"],
         "{release}"
     );
+    let evacuations = |incident: &Json| {
+        let instances = incident["instances"].as_array().unwrap().iter();
+        let fields = [
+            "id",
+            "name",
+            "project",
+            "state",
+            "since",
+            "destination",
+            "detail",
+        ];
+        instances
+            .map(|instance| fields.map(|field| instance[field].clone()))
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
-        report["incident"]["instances"], resumed["instances"],
+        evacuations(&report["incident"]),
+        evacuations(&resumed),
         "{release}"
     );
+    for instance in report["incident"]["instances"].as_array().unwrap() {
+        assert_ne!(instance["outcome"], "down", "{release}: {instance}");
+    }
     let timeline = report["timeline"].as_array().unwrap().iter();
     let messages = Vec::from_iter(timeline.map(|entry| entry["message"].clone()));
     assert_eq!(messages[..recorded.len()], recorded, "{release}");

@@ -715,7 +715,7 @@ fn observe_mode_warns_once_and_shows_what_auto_would_do() {
 
 #[test]
 fn missing_data_adds_a_warning_and_leaves_instances_protected() {
-    let cases: [(&str, Inject); 11] = [
+    let cases: [(&str, Inject); 10] = [
         ("nobody_told", |site| site.input.is_watched = false),
         ("limited_rights", |site| site.deny(Right::Start)),
         ("unused_setting", |site| {

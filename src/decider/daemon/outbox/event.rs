@@ -4,6 +4,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::outages::Outage;
 use ha_decider_core::{Incident, Mode, Need, NeedCode, NextCommand, Phase, Policy};
 
 use super::cursor::message_code;
@@ -20,6 +21,7 @@ pub(super) fn describe(
     entry: Entry,
     kind: Kind,
     incident: Option<&Incident>,
+    outages: Vec<Outage>,
     policy: &Policy,
 ) -> Event {
     let remedy = match incident {
@@ -37,6 +39,7 @@ pub(super) fn describe(
         verdict: incident.map(|incident| incident.verdict),
         state: incident.map(Incident::state),
         remedy,
+        outages: outages.into_iter().map(Into::into).collect(),
         host: entry.host,
         message: entry.message,
     }

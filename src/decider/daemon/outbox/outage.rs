@@ -88,6 +88,7 @@ fn event(kind: Kind, message: String, mode: Mode) -> Event {
         verdict: None,
         state: None,
         remedy: None,
+        outages: Vec::new(),
     }
 }
 

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ha_decider_core::{EventKind, Incident};
+use ha_decider_core::outages::Outage;
+use ha_decider_core::{CRASH_AGE_MAX, EventKind, Incident};
 use ha_support::log::Chain;
 
 use super::cursor::{Cursor, kind_of};
 use super::event::{describe, mode_of};
 use crate::daemon::setup::Setup;
-use crate::journal::{Entry, Journal, JournalError};
-use crate::notify::{Channel, Event};
+use crate::journal::{Entry, Journal, JournalError, OutageFilter};
+use crate::notify::{Channel, Event, Kind};
 
 /// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";
@@ -124,7 +125,45 @@ impl Queue {
         if incident.is_none() {
             incident = self.load_incident(&entry).await?;
         }
-        Ok(Some(describe(entry, kind, incident.as_ref(), policy)))
+        let outages = self.load_outages(&entry, kind).await?;
+        Ok(Some(describe(
+            entry,
+            kind,
+            incident.as_ref(),
+            outages,
+            policy,
+        )))
+    }
+
+    /// Loads the outages that an event reports.
+    async fn load_outages(&self, entry: &Entry, kind: Kind) -> Result<Vec<Outage>, JournalError> {
+        let outages = match (kind, entry.incident) {
+            (Kind::Crash, _) => self.load_outage_of_crash(entry).await,
+            (Kind::NeedsOperator | Kind::Evacuated | Kind::Closed, Some(incident)) => {
+                self.reader.outages_of_incidents(&[incident]).await
+            }
+            _ => Ok(Vec::new()),
+        };
+        match outages {
+            // A table that an upgrade has yet to create must not hold notifications up.
+            Err(JournalError::NotMigrated) => Ok(Vec::new()),
+            outages => outages,
+        }
+    }
+
+    /// Loads the latest outage of the guest whose UUID the entry's message has.
+    async fn load_outage_of_crash(&self, entry: &Entry) -> Result<Vec<Outage>, JournalError> {
+        let filter = OutageFilter {
+            since: entry.at.before(CRASH_AGE_MAX.as_secs_f64()),
+            until: entry.at,
+            instance: None,
+            project: None,
+            host: Some(&entry.host),
+            limit: PAGE_ENTRIES,
+        };
+        let outages = self.reader.outages(filter).await?.into_iter();
+        let of_guest = outages.filter(|outage| entry.message.contains(&outage.instance));
+        Ok(of_guest.take(1).collect())
     }
 
     /// Loads the entry's incident. An unreadable record counts as missing, so that it cannot block the channel.

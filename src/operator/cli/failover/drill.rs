@@ -82,7 +82,18 @@ fn print_outcome(outcome: &Outcome, what: &str, format: Format) -> Result<(), Da
         // Only a dry run succeeds without starting the drill.
         "\nAll checks passed. Nothing was changed.\n"
     };
-    format::print_result(format, &outcome.to_json(), |_| closing_line.to_owned())?;
+    format::print_result(format, &outcome.to_json(), |options| {
+        let Some(progress) = outcome
+            .progress
+            .as_ref()
+            .filter(|progress| !progress.outages.is_empty())
+        else {
+            return closing_line.to_owned();
+        };
+        let mut page = Page::new(options.width);
+        incident::render_instances(&mut page, &progress.incident, &progress.outages);
+        format!("\n{}{closing_line}", page.finish())
+    })?;
     match problem {
         Some(problem) => Err(DaemonError::failed(what, problem)),
         None => Ok(()),
@@ -275,7 +286,7 @@ impl Outcome {
             "level": self.report.level,
             "passed": self.problem().is_none(),
             "checks": self.report.checks,
-            "incident": progress.map(|progress| incident::to_json(&progress.incident)),
+            "incident": progress.map(|progress| incident::to_json(&progress.incident, &progress.outages)),
             "timeline": progress.map(|progress| &progress.timeline),
         })
     }

@@ -4,17 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use ha_decider_core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase};
+use ha_decider_core::outages::{Outage, OutageState};
+use ha_decider_core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase, Verdict};
 use ha_model::Name;
 use ha_model::UtcTime;
-use ha_support::text::printable;
+use ha_status::i18n::Language;
+use ha_support::text::{counted, printable};
 use serde_json::{Value, json};
 
 use super::page::{Page, format_interval, format_utc, with_detail};
+use crate::incident_instances::{InstanceAccount, account_for};
 
 /// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
 /// and readable times.
-pub(super) fn to_json(incident: &Incident) -> Value {
+pub(super) fn to_json(incident: &Incident, outages: &[Outage]) -> Value {
     let approval = incident.approval.as_ref().map(|approval| {
         json!({
             "by": approval.by,
@@ -32,10 +35,9 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         .iter()
         .map(|reserve| &reserve.host)
         .collect();
-    let instances: Vec<_> = incident
-        .instances
+    let instances: Vec<_> = account_for(incident, outages)
         .iter()
-        .map(|(id, instance)| instance_json(incident, id, instance))
+        .map(instance_json)
         .collect();
     let closed = incident.closed.as_ref();
     json!({
@@ -45,9 +47,10 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "state": incident.state(),
         "phase": incident.phase,
         "verdict": incident.verdict,
-        "failed_at": Value::from(incident.failed_at),
+        "failed_at": Value::from(incident.began_at()),
         "opened_at": Value::from(incident.opened_at),
         "would_fence_at": Value::from(incident.would_fence_at),
+        "evacuated_by_others_at": Value::from(incident.evacuated_by_others_at),
         "fenced_at": Value::from(incident.fenced_at),
         "returned_at": Value::from(incident.returned_at),
         "approval": approval,
@@ -80,24 +83,32 @@ fn fence_json(fence: &Fence) -> Value {
     json!({"at": Value::from(fence.at), "level": level, "operator": operator})
 }
 
-fn instance_json(incident: &Incident, id: &str, instance: &Instance) -> Value {
+fn instance_json(account: &InstanceAccount<'_>) -> Value {
+    let evacuation = account.evacuation;
     json!({
-        "id": id,
-        "name": instance.name,
-        "state": instance.state,
-        "since": Value::from(instance.since),
-        "destination": instance.destination,
-        "downtime_seconds": incident.downtime(instance).map(|downtime| downtime.as_secs_f64()),
-        "detail": instance.detail,
+        "id": account.id,
+        "name": account.name,
+        "project": account.project(),
+        "state": account.state(),
+        "since": Value::from(evacuation.map(|instance| instance.since)),
+        "destination": evacuation.and_then(|instance| instance.destination.as_ref()),
+        "outcome": account.outcome(),
+        "downtime_seconds": account.downtime_seconds(),
+        "detail": evacuation.map_or("", |instance| &instance.detail),
     })
 }
 
 /// Adds a short summary of the incident's progress and of the operator actions that it needs.
-pub(super) fn render_summary(page: &mut Page, incident: &Incident, now: UtcTime) {
-    let failed_at = incident.failed_at;
+pub(super) fn render_summary(
+    page: &mut Page,
+    incident: &Incident,
+    outages: &[Outage],
+    now: UtcTime,
+) {
+    let failed_at = incident.began_at();
     page.heading(&title(incident));
-    // A drain does not begin with a failure.
-    let label = if incident.is_drain() {
+    // A drain does not begin with a failure, and a reboot is noticed only afterwards.
+    let label = if incident.is_drain() || incident.verdict == Verdict::Rebooted {
         "  Opened"
     } else {
         "  Failed"
@@ -117,10 +128,18 @@ pub(super) fn render_summary(page: &mut Page, incident: &Incident, now: UtcTime)
     if let Some(text) = fence_text(incident) {
         page.field("  Fenced", &text);
     }
+    if let Some(at) = incident.evacuated_by_others_at {
+        let mut text = format!("by someone else after {}", format_interval(failed_at, at));
+        if let Some(would_fence_at) = incident.would_fence_at.filter(|sooner| *sooner < at) {
+            let gain = format_interval(would_fence_at, at);
+            text += &format!("; auto mode would have acted {gain} sooner");
+        }
+        page.field("  Evacuated", &text);
+    }
     if let Some(blocklist) = &incident.blocklist {
         page.field("  Blocklist", &blocklist.describe());
     }
-    if let Some(at) = incident.returned_at {
+    if let Some(at) = incident.timed_return() {
         page.field(
             "  Returned",
             &format!("by itself after {}", format_interval(failed_at, at)),
@@ -128,6 +147,9 @@ pub(super) fn render_summary(page: &mut Page, incident: &Incident, now: UtcTime)
     }
     if !incident.instances.is_empty() {
         page.field("  Instances", &instance_counts(incident));
+    }
+    if let Some(text) = outages_text(incident, outages) {
+        page.field("  Outages", &text);
     }
     match &incident.closed {
         Some(closure) => {
@@ -159,7 +181,7 @@ fn title(incident: &Incident) -> String {
 /// Describes whether the host was fenced, or why it was not. Returns `None` if there is nothing to report yet.
 fn fence_text(incident: &Incident) -> Option<String> {
     if let Some(at) = incident.fenced_at {
-        let delay = format_interval(incident.failed_at, at);
+        let delay = format_interval(incident.began_at(), at);
         let how = fence_method_text(incident);
         return Some(format!("after {delay}{how}"));
     }
@@ -169,12 +191,12 @@ fn fence_text(incident: &Incident) -> Option<String> {
     }
     // In `observe` mode, the decider only records when it would have fenced the host.
     if let Some(at) = incident.would_fence_at {
-        let delay = format_interval(incident.failed_at, at);
+        let delay = format_interval(incident.began_at(), at);
         return Some(format!(
             "no, but auto mode would have fenced it after {delay}"
         ));
     }
-    let has_recovered_by_itself = incident.returned_at.is_some();
+    let has_recovered_by_itself = incident.timed_return().is_some();
     if has_recovered_by_itself {
         return Some("no; the grace period or a gate held it back".to_owned());
     }
@@ -224,28 +246,59 @@ fn instance_counts(incident: &Incident) -> String {
     counts.join(", ")
 }
 
-/// Adds every instance, grouped by state.
-pub(super) fn render_instances(page: &mut Page, incident: &Incident) {
+/// Says how many guests were down, and for how long. Returns `None` if none was.
+fn outages_text(incident: &Incident, outages: &[Outage]) -> Option<String> {
+    let accounts = account_for(incident, outages);
+    let downtimes: Vec<f64> = accounts
+        .iter()
+        .filter_map(InstanceAccount::downtime_seconds)
+        .collect();
+    let is_down =
+        |account: &&InstanceAccount<'_>| account.outcome() == Some(OutageState::Down.as_str());
+    let still_down = accounts.iter().filter(is_down).count();
+    let mut parts = Vec::new();
+    if let Some(longest) = downtimes.iter().copied().reduce(f64::max) {
+        parts.push(format!(
+            "{} down for up to {longest:.0} s",
+            counted(downtimes.len(), "guest")
+        ));
+    }
+    if still_down > 0 {
+        parts.push(format!("{} still down", counted(still_down, "guest")));
+    }
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+/// Adds every instance that the host had, grouped by state.
+pub(super) fn render_instances(page: &mut Page, incident: &Incident, outages: &[Outage]) {
     const INDENT: usize = 15;
-    if incident.instances.is_empty() {
+    let mut accounts = account_for(incident, outages);
+    if accounts.is_empty() {
         return;
     }
     page.heading("Instances");
-    let mut instances: Vec<_> = incident.instances.iter().collect();
-    instances.sort_by_key(|(_, instance)| (instance.state, &instance.name));
-    for (id, instance) in instances {
-        let mut text = format!("{} {}", printable(id), Name(&instance.name));
-        if let Some(destination) = &instance.destination {
+    accounts.sort_by_key(|account| {
+        (
+            account.evacuation.map(|instance| instance.state),
+            account.name,
+        )
+    });
+    for account in accounts {
+        let mut text = format!("{} {}", printable(account.id), Name(account.name));
+        let evacuation = account.evacuation;
+        if let Some(destination) = evacuation.and_then(|instance| instance.destination.as_ref()) {
             text += &format!(" -> {}", printable(destination));
         }
-        if let Some(downtime) = incident.downtime(instance) {
-            text += &format!(", down for {:.0} s", downtime.as_secs_f64());
+        page.item(&format!("  {}", account.state()), INDENT, &text);
+        for line in [
+            account.detail(),
+            &account.describe_outcome(Language::English),
+        ] {
+            if !line.is_empty() {
+                page.item("", INDENT, line);
+            }
         }
-        page.item(&format!("  {}", instance.state), INDENT, &text);
-        if !instance.detail.is_empty() {
-            page.item("", INDENT, &instance.detail);
-        }
-        if instance.will_be_retried() {
+        if evacuation.is_some_and(Instance::will_be_retried) {
             page.item(
                 "",
                 INDENT,
@@ -270,7 +323,7 @@ mod tests {
             let mut incident = Incident::default();
             let mut page = Page::new(100);
             incident.instances.insert("vm1".to_owned(), instance);
-            render_instances(&mut page, &incident);
+            render_instances(&mut page, &incident, &[]);
             assert_eq!(page.finish().contains("will be retried"), awaits_retry);
         }
     }

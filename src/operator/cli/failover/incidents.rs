@@ -4,7 +4,8 @@ use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
 use ha_decider::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
-use ha_decider_core::Incident;
+use ha_decider_core::outages::Outage;
+use ha_decider_core::{Incident, Pause};
 use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::printable;
 use serde_json::{Value, json};
@@ -42,6 +43,7 @@ struct List {
     since: UtcTime,
     deciders: Vec<RunningDecider>,
     incidents: Vec<Incident>,
+    outages: Vec<Outage>,
     /// Whether older closed incidents were left out because of `CLOSED_MAX`.
     is_truncated: bool,
 }
@@ -50,14 +52,15 @@ struct List {
 struct Details {
     now: UtcTime,
     incident: Incident,
+    outages: Vec<Outage>,
     timeline: Vec<Entry>,
 }
 
 /// Runs `compute-ha incidents`.
 pub fn incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), DaemonError> {
-    match args.id {
+    match &args.incident {
         None => list_incidents(config, args),
-        Some(id) => show_incident(config, id, args.format),
+        Some(name) => show_incident(config, name, args.format),
     }
 }
 
@@ -106,7 +109,11 @@ impl List {
         if is_truncated {
             incidents.pop();
         }
+        let ids: Vec<u64> = incidents.iter().map(|incident| incident.id).collect();
         Ok(List {
+            host,
+            pause: journal.pause().await?,
+            outages: journal.outages_of_incidents(&ids).await?,
             now,
             since,
             deciders: journal.deciders().await?,
@@ -115,8 +122,20 @@ impl List {
         })
     }
 
+    /// Returns the outages of one incident.
+    fn outages_of(&self, incident: &Incident) -> &[Outage] {
+        let id = Some(incident.id);
+        let first = self.outages.partition_point(|outage| outage.incident < id);
+        let end = self.outages.partition_point(|outage| outage.incident <= id);
+        self.outages.get(first..end).unwrap_or_default()
+    }
+
     fn to_json(&self) -> Value {
-        let incidents: Vec<_> = self.incidents.iter().map(incident::to_json).collect();
+        let incidents: Vec<_> = self
+            .incidents
+            .iter()
+            .map(|incident| incident::to_json(incident, self.outages_of(incident)))
+            .collect();
         json!({
             "now": Value::from(self.now),
             "deciders": self.deciders,
@@ -129,12 +148,17 @@ impl List {
         let mut page = Page::new(width);
         render_deciders(&mut page, &self.deciders);
         for incident in &self.incidents {
-            incident::render_summary(&mut page, incident, self.now);
+            incident::render_summary(&mut page, incident, self.outages_of(incident), self.now);
         }
         if self.incidents.is_empty() {
             let since = format_utc(self.since);
+            let place = self
+                .host
+                .as_ref()
+                .map(|host| format!(" on {}", printable(host)));
+            let place = place.unwrap_or_default();
             page.heading(&format!(
-                "No incident is open, and none was closed since {since}."
+                "No incident is open{place}, and none was closed since {since}."
             ));
         }
         if self.is_truncated {
@@ -187,6 +211,7 @@ impl Details {
         let incident = journal.incident(id).await?;
         Ok(Details {
             incident: incident.ok_or("no such incident")?,
+            outages: journal.outages_of_incidents(&[id]).await?,
             timeline: journal.timeline(id).await?,
             now: journal.now().await?,
         })
@@ -195,15 +220,15 @@ impl Details {
     fn to_json(&self) -> Value {
         json!({
             "now": Value::from(self.now),
-            "incident": incident::to_json(&self.incident),
+            "incident": incident::to_json(&self.incident, &self.outages),
             "timeline": self.timeline,
         })
     }
 
     fn render(&self, width: usize) -> String {
         let mut page = Page::new(width);
-        incident::render_summary(&mut page, &self.incident, self.now);
-        incident::render_instances(&mut page, &self.incident);
+        incident::render_summary(&mut page, &self.incident, &self.outages, self.now);
+        incident::render_instances(&mut page, &self.incident, &self.outages);
         render_timeline(&mut page, &self.timeline);
         page.finish()
     }

@@ -11,6 +11,7 @@ mod incident;
 mod incidents;
 mod leader;
 mod orders;
+mod outages;
 mod page;
 mod progress;
 
@@ -29,6 +30,8 @@ pub use self::orders::{
     ApproveArgs, ConfirmIdentityArgs, JustifiedArgs, RecoverArgs, abandon, approve,
     confirm_identity, confirm_off, recover,
 };
+pub use self::outages::{OutagesArgs, outages};
+pub use self::pause::{PauseArgs, pause};
 use super::Failure;
 use super::host_name::resolve_among;
 
@@ -60,13 +63,5 @@ fn validate_time(text: &str) -> Result<String, String> {
     match parse_time(text, clock::utc(), Direction::Past) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
-    }
-}
-
-/// Parses an incident ID argument, which must be a positive number.
-fn parse_incident_id(text: &str) -> Result<u64, &'static str> {
-    match text.parse() {
-        Ok(id) if id > 0 => Ok(id),
-        _ => Err("expected an incident ID, as listed by compute-ha incidents"),
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ha_app::signals::ShutdownSignals;
 use ha_app::{format, output};
 use ha_decider::journal::{Entry, Journal, JournalError};
+use ha_decider_core::outages::Outage;
 use ha_decider_core::{Incident, Order, Phase, Response};
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -62,6 +63,7 @@ impl Operation {
 pub(super) struct Progress {
     pub(super) incident: Incident,
     pub(super) timeline: Vec<Entry>,
+    pub(super) outages: Vec<Outage>,
 }
 
 /// Sends a drill or drain order, and returns the leader's final response. The leader first checks the preconditions,
@@ -177,7 +179,12 @@ async fn read_progress(journal: &Journal, id: u64) -> Result<Option<Progress>, J
     // Read the incident first, so that the timeline of a closed incident is complete.
     let incident = journal.incident(id).await?;
     let timeline = journal.timeline(id).await?;
-    Ok(incident.map(|incident| Progress { incident, timeline }))
+    let outages = journal.outages_of_incidents(&[id]).await?;
+    Ok(incident.map(|incident| Progress {
+        incident,
+        timeline,
+        outages,
+    }))
 }
 
 fn render_entries<'a>(incident: &Incident, entries: impl Iterator<Item = &'a Entry>) -> String {

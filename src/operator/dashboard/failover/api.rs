@@ -12,6 +12,7 @@ use axum::response::Response;
 use ha_decider::journal::{Entry, RunningDecider};
 use ha_decider_core::{Assessment, GateReport, Incident, Need, Opener};
 use ha_model::UtcTime;
+use ha_status::i18n::Language;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -283,7 +284,7 @@ pub(in crate::dashboard) async fn incident(
         .parse()
         .map_err(|_| ApiError::new(StatusCode::BAD_REQUEST, invalid))?;
     let failover = cache.failover.latest().await?;
-    let Some(details) = Details::read(&cache, failover, id).await? else {
+    let Some(details) = Details::read(&cache, failover, Language::English, id).await? else {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "incident not found"));
     };
     // Until fencing begins, the leader publishes its current assessment as a preview.
@@ -347,7 +348,7 @@ fn summarize_incident<'a>(failover: &Failover, incident: &'a Incident) -> Incide
         state: incident.state(),
         phase: incident.phase.as_str(),
         verdict: incident.verdict.as_str(),
-        failed_at: incident.failed_at.into(),
+        failed_at: incident.began_at().into(),
         opened_at: incident.opened_at.into(),
         grace_ends_at: grace_ends_at.map(Time::from),
         would_fence_at: incident.would_fence_at.map(Time::from),

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_decider::journal::{Entry, IncidentFilter, Journal};
-use ha_decider_core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
+use ha_decider_core::{Assessment, EventKind, Incident, Phase, Preview, Prospect};
 use ha_model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
+use ha_status::i18n::Language;
 use ha_status::identity::ambiguous_words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -16,6 +17,7 @@ use utoipa::ToSchema;
 use crate::dashboard::failover_cache::{Failover, or_empty};
 use crate::dashboard::layout::natural_key;
 use crate::dashboard::snapshot::SnapshotCache;
+use crate::incident_instances::{InstanceAccount, account_for};
 
 /// Maximum number of closed incidents in a list. The newest are kept.
 const CLOSED_MAX: u16 = 200;
@@ -88,7 +90,7 @@ pub(super) struct AffectedInstance {
     pub(super) name: String,
     /// Before the evacuation: `evacuable`, `excluded`, or `reported` if only the host's agent lists it. From then on:
     /// `planned`, `requested`, `moving`, `moved`, `recovered`, `no_capacity`, `refused`, `unanswered`, `failed`,
-    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`.
+    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`. It is `stayed` if no evacuation was planned.
     pub(super) state: &'static str,
     /// When the instance entered its state; null before the evacuation.
     #[serde(serialize_with = "as_text")]
@@ -96,8 +98,16 @@ pub(super) struct AffectedInstance {
     pub(super) since: Option<UtcTime>,
     /// The name of the destination host in Nova.
     pub(super) destination: Option<String>,
-    /// Seconds from the host's failure until the guest ran on its new host, without the guest's own boot.
-    pub(super) downtime_seconds: Option<f64>,
+    /// The project's ID, if the guest had an outage.
+    project: Option<String>,
+    /// What became of the guest: the state of its outage (`down`, `ran_again`, `stopped` or `deleted`) or, in a closed
+    /// incident, `kept_running`, `not_running`, `moved` or `gone`. Null while that is not known.
+    pub(super) outcome: Option<&'static str>,
+    /// The outcome in the page's language.
+    #[serde(skip)]
+    pub(super) outcome_words: String,
+    /// The seconds for which the guest was down, without its own boot. Null while it is down, or if it never was.
+    downtime_seconds: Option<f64>,
     /// The reason for the instance's state; may be empty.
     pub(super) detail: String,
 }
@@ -164,6 +174,7 @@ impl Details {
     pub(super) async fn read(
         cache: &SnapshotCache,
         failover: Arc<Failover>,
+        language: Language,
         id: u64,
     ) -> Result<Option<Details>, Arc<str>> {
         let journal = cache.failover.journal()?;
@@ -177,7 +188,7 @@ impl Details {
             Some(preview) => Some((preview.at, preview.assessment.clone())),
             None => read_recorded_assessment(journal, &incident.host, &timeline).await?,
         };
-        let mut instances = read_affected_instances(cache, &incident, preview).await?;
+        let mut instances = read_affected_instances(cache, language, &incident, preview).await?;
         instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
         let instances_omitted = live.map_or(0, |live| live.omitted);
         Ok(Some(Details {
@@ -254,10 +265,11 @@ fn enters_phase(entry: &Entry, phase: Phase) -> bool {
     has_kind(entry, EventKind::Phase) && entered == Some(phase.as_str())
 }
 
-/// Returns the instances in the evacuation plan. If there is no plan yet, returns the instances in the leader's
+/// Returns the instances that the incident accounts for. If its plan is still to come, returns the instances in the leader's
 /// preview. If the preview has none either, returns the instances that the host's agent last reported.
 async fn read_affected_instances(
     cache: &SnapshotCache,
+    language: Language,
     incident: &Incident,
     preview: Option<&Preview>,
 ) -> Result<Vec<AffectedInstance>, Arc<str>> {
@@ -268,10 +280,12 @@ async fn read_affected_instances(
     let may_evacuate = is_before_evacuation && !incident.is_alarm();
     let awaits_plan = may_evacuate && incident.instances.is_empty() && incident.closed.is_none();
     if !awaits_plan {
-        return Ok(incident
-            .instances
+        let journal = cache.failover.journal()?;
+        let outages = or_empty(journal.outages_of_incidents(&[incident.id]).await)?;
+        let accounts = account_for(incident, &outages);
+        return Ok(accounts
             .iter()
-            .map(|(id, instance)| planned_instance(incident, id, instance))
+            .map(|account| accounted_instance(language, account))
             .collect());
     }
     if let Some(preview) = preview
@@ -305,17 +319,19 @@ async fn read_reported_instances(
         .collect())
 }
 
-fn planned_instance(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstance {
+fn accounted_instance(language: Language, account: &InstanceAccount<'_>) -> AffectedInstance {
+    let evacuation = account.evacuation;
     AffectedInstance {
-        id: id.to_owned(),
-        name: instance.name.clone(),
-        state: instance.state.as_str(),
-        since: Some(instance.since),
-        destination: instance.destination.clone(),
-        downtime_seconds: incident
-            .downtime(instance)
-            .map(|downtime| downtime.as_secs_f64()),
-        detail: instance.detail.clone(),
+        id: account.id.to_owned(),
+        name: account.name.to_owned(),
+        state: account.state(),
+        since: evacuation.map(|instance| instance.since),
+        destination: evacuation.and_then(|instance| instance.destination.clone()),
+        project: account.project().map(str::to_owned),
+        outcome: account.outcome(),
+        outcome_words: account.describe_outcome(language),
+        downtime_seconds: account.downtime_seconds(),
+        detail: account.detail().to_owned(),
     }
 }
 
@@ -338,6 +354,9 @@ fn unplanned_instance(id: &str, name: &str, state: &'static str) -> AffectedInst
         state,
         since: None,
         destination: None,
+        project: None,
+        outcome: None,
+        outcome_words: String::new(),
         downtime_seconds: None,
         detail: String::new(),
     }

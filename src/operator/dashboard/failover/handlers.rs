@@ -38,7 +38,7 @@ pub(in crate::dashboard) async fn incident(
     let page = async {
         let failover = cache.failover.latest().await?;
         let details = match id.parse() {
-            Ok(id) => Details::read(&cache, Arc::clone(&failover), id).await?,
+            Ok(id) => Details::read(&cache, Arc::clone(&failover), cx.language, id).await?,
             Err(_) => None,
         };
         Ok(match details {

@@ -9,7 +9,8 @@
 use std::cmp::Reverse;
 
 use ha_decider::journal::Entry;
-use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase};
+use ha_decider_core::outages::OutageState;
+use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase, Verdict};
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_support::text::{printable, sanitize};
@@ -21,6 +22,8 @@ use super::summary::{Tone, badge, decider_status, elapsed, label, situation, tit
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp, with_code};
+use crate::dashboard::outages::instance_link;
+use crate::incident_instances::STAYED;
 
 /// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;
@@ -100,7 +103,7 @@ fn render_facts(cx: Context, details: &Details) -> Markup {
             @if !incident.cluster.is_empty() {
                 li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) }
             }
-            li { (cx.text(start_key)) " " (timestamp(incident.failed_at)) }
+            li { (cx.text(start_key)) " " (timestamp(incident.began_at())) }
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
@@ -142,7 +145,7 @@ fn render_steps(cx: Context, incident: &Incident) -> Markup {
     };
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
-            li .done { strong { (cx.text(start_key)) } (time_of_day(incident.failed_at)) }
+            li .done { strong { (cx.text(start_key)) } (time_of_day(incident.began_at())) }
             @for step in steps_after_start(incident) {
                 li .done[step.completed_at.is_some()] {
                     strong { (cx.text(step.label_key)) }
@@ -192,6 +195,9 @@ fn steps_after_start(incident: &Incident) -> Vec<Step> {
 /// Returns the steps of a failure or a drill, between its start and its closure.
 fn failover_steps(incident: &Incident) -> Vec<Step> {
     let mut steps = Vec::new();
+    if incident.verdict == Verdict::Rebooted {
+        return steps;
+    }
     // A drill is ordered by an operator, so there is nothing to detect.
     if incident.drill.is_none() {
         steps.push(Step::new("step-detected", Some(incident.opened_at)));
@@ -293,14 +299,13 @@ fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInst
     html! {
         tr {
             th scope="row" translate="no" title=(printable(&instance.id)) {
-                (printable(&instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
+                (instance_link(cx, &instance.id, &instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
             }
             td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
             td .text {
                 (with_code(&instance.detail))
-                @if let Some(seconds) = instance.downtime_seconds {
-                    " (" (tr!(cx.language, "incident-downtime", seconds = format!("{seconds:.0}"))) ")"
-                }
+                @if !instance.detail.is_empty() && !instance.outcome_words.is_empty() { "; " }
+                (with_code(&instance.outcome_words))
             }
             td { @if let Some(since) = instance.since { (elapsed(incident, since)) } }
         }
@@ -316,11 +321,16 @@ fn instance_class(instance: &AffectedInstance) -> &'static str {
         |states: &[InstanceState]| states.iter().any(|state| state.as_str() == instance.state);
     // The dashboard assigns these two states itself, until the decider has planned the evacuation.
     let is_unplanned = matches!(instance.state, EVACUABLE | REPORTED);
+    let has_outcome = |state: OutageState| instance.outcome == Some(state.as_str());
     if is_any_of(&[Recovered, Migrated]) {
         SUCCESS_CLASS
     } else if is_any_of(&[Planned, Requested, Moving, Moved]) {
         IN_PROGRESS_CLASS
-    } else if is_any_of(&[OptedOut, Deleted]) || is_unplanned {
+    } else if is_any_of(&[OptedOut, Deleted])
+        || is_unplanned
+        || has_outcome(OutageState::RanAgain)
+        || (instance.state == STAYED && !has_outcome(OutageState::Down))
+    {
         NEUTRAL_CLASS
     } else {
         PROBLEM_CLASS
@@ -376,7 +386,7 @@ fn render_timeline(cx: Context, details: &Details) -> Markup {
         Origin::Drain => "incident-opened",
     };
     let rows = html! {
-        (render_timeline_row(incident, incident.failed_at, "major", &cx.text(start_key)))
+        (render_timeline_row(incident, incident.began_at(), "major", &cx.text(start_key)))
         @for entry in first { (render_entry(incident, entry)) }
         @if !omitted.is_empty() {
             tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } }

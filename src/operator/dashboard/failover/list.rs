@@ -126,7 +126,7 @@ fn render_common_cells(cx: Context, incident: &Incident) -> Markup {
         td { (host_link(cx, &printable(&incident.host))) }
         td { (badge(cx, incident)) }
         td { (cause(cx, incident)) }
-        td { (timestamp(incident.failed_at)) }
+        td { (timestamp(incident.began_at())) }
     }
 }
 
@@ -136,7 +136,7 @@ fn describe_outcome(cx: Context, incident: &Incident) -> String {
     let milestones = [
         ("outcome-would-fence", incident.would_fence_at),
         ("outcome-fenced", incident.fenced_at),
-        ("outcome-returned", incident.returned_at),
+        ("outcome-returned", incident.timed_return()),
         ("outcome-closed", closed_at),
     ];
     let mut texts = Vec::new();

@@ -281,7 +281,7 @@ pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
 
 /// Formats the time from the host's failure to `at`. Durations under an hour are shown to the second.
 pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
-    let seconds = at.seconds_since(incident.failed_at).max(0.0).round();
+    let seconds = at.seconds_since(incident.began_at()).max(0.0).round();
     match seconds {
         ..120.0 => format!("{seconds} s"),
         ..3600.0 => format!("{} min {} s", (seconds / 60.0).floor(), seconds % 60.0),

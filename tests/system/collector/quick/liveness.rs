@@ -402,7 +402,7 @@ fn invalid_maintenance_commands_change_nothing() {
     for (arguments, code, message) in [
         (&["node-1"][..], 2, "--until"),
         (&["node-1", "--until", "2h"], 2, "--reason"),
-        (&["--until", "2h", "--reason", "x"], 2, "<HOST>"),
+        (&["--until", "2h", "--reason", "x"], 2, "<HOST|--tag"),
         (
             &["node-1", "--end", "--until", "2h", "--reason", "x"],
             2,

@@ -1,0 +1,237 @@
+//! Reads the guests' outages in a period, with their totals, for `compute-ha outages`, its page and its route.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ha_decider::journal::{Journal, JournalError, OutageFilter};
+use ha_decider_core::outages::Outage;
+use ha_model::{UtcTime, as_text, parse_time_range};
+use ha_status::query::{Answer, Column, Format};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// The most outages in one report. A larger selection is refused, so that no total is ever incomplete.
+const OUTAGES_MAX: u32 = 100_000;
+
+/// The columns of a table or a CSV file. Their names are fields of [`OutageView`].
+const COLUMNS: &[Column] = &[
+    Column::new("name", "Instance"),
+    Column::not_in_tables("instance"),
+    Column::new("project", "Project"),
+    Column::new("host", "Host"),
+    Column::new("cause", "Cause"),
+    Column::new("started_at", "Began (UTC)"),
+    Column::not_in_tables("ended_at"),
+    Column::new("seconds", "Seconds"),
+    Column::not_in_tables("seconds_in_period"),
+    Column::new("state", "State"),
+    Column::new("resumed_on", "On"),
+    Column::new("incident", "Incident"),
+    Column::not_in_tables("remaining"),
+];
+
+/// Selects outages.
+#[derive(Debug, Default, Deserialize, clap::Args, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(crate) struct OutageQuery {
+    /// Start of the period: a time such as "2026-03-01 02:00" (UTC unless it has an offset), or an age such as 7d
+    /// [default: 30d]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) since: Option<String>,
+
+    /// End of the period, in the same format [default: now]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    pub(crate) until: Option<String>,
+
+    /// Only the instance with this UUID, or those with this name
+    #[arg(long)]
+    pub(crate) instance: Option<String>,
+
+    /// Only the project with this ID
+    #[arg(long, value_name = "ID")]
+    pub(crate) project: Option<String>,
+}
+
+/// Why a report could not be made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReportError {
+    #[error("{0}")]
+    InvalidQuery(String),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// The outages that overlap a period. All times are by the database clock (ISO 8601, UTC, no zone suffix).
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct OutageReport {
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = String)]
+    pub(crate) since: UtcTime,
+    /// Never in the future.
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = String)]
+    pub(crate) until: UtcTime,
+    pub(crate) total: OutageTotal,
+    /// The totals by project ID, which is empty if it is unknown.
+    pub(crate) projects: BTreeMap<String, OutageTotal>,
+    /// Newest first.
+    pub(crate) outages: Vec<OutageView>,
+}
+
+/// The sum of some outages.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct OutageTotal {
+    pub(crate) outages: usize,
+    pub(crate) instances: usize,
+    /// The downtime within the period.
+    pub(crate) seconds: f64,
+}
+
+/// One period in which one guest should have worked, and did not.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct OutageView {
+    /// Instance UUID.
+    pub(crate) instance: String,
+    pub(crate) name: String,
+    /// The project's ID; empty if it is unknown.
+    pub(crate) project: String,
+    /// The host on which the guest stopped working.
+    pub(crate) host: String,
+    /// `host_failed`, `host_rebooted`, `storage_lost`, `fenced`, `drill`, `guest_crashed` or `not_running`.
+    pub(crate) cause: &'static str,
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = String)]
+    pub(crate) started_at: UtcTime,
+    /// Null while the guest is down.
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = Option<String>)]
+    pub(crate) ended_at: Option<UtcTime>,
+    /// The whole duration so far, without the guest's own boot.
+    pub(crate) seconds: f64,
+    /// The part of the duration that lies in the period.
+    seconds_in_period: f64,
+    /// `down`, `ran_again`, `stopped` by its owner, or `deleted`.
+    pub(crate) state: &'static str,
+    /// The host on which the guest ran again.
+    pub(crate) resumed_on: Option<String>,
+    pub(crate) incident: Option<u64>,
+    /// What is left to do while the guest is down. The wording may change.
+    pub(crate) remaining: String,
+}
+
+impl OutageQuery {
+    pub(crate) async fn read(&self, journal: &Journal) -> Result<OutageReport, ReportError> {
+        let now = journal.now().await?;
+        let since = given(self.since.as_ref()).unwrap_or("30d");
+        let until = given(self.until.as_ref()).unwrap_or("0s");
+        let (since, until) = parse_time_range(since, until, now)
+            .map_err(|error| ReportError::InvalidQuery(error.to_string()))?;
+        let filter = OutageFilter {
+            since,
+            until: until.min(now),
+            instance: given(self.instance.as_ref()),
+            project: given(self.project.as_ref()),
+            host: None,
+            limit: OUTAGES_MAX + 1,
+        };
+        let outages = journal.outages(filter).await?;
+        if outages.len() > OUTAGES_MAX as usize {
+            return Err(ReportError::InvalidQuery(format!(
+                "more than {OUTAGES_MAX} outages match; choose a shorter period or one project"
+            )));
+        }
+        Ok(OutageReport::new(outages, since, filter.until, now))
+    }
+}
+
+/// A parameter's value, unless it is blank, as a form's empty field is.
+fn given(parameter: Option<&String>) -> Option<&str> {
+    Some(parameter?.trim()).filter(|text| !text.is_empty())
+}
+
+impl OutageReport {
+    fn new(outages: Vec<Outage>, since: UtcTime, until: UtcTime, now: UtcTime) -> OutageReport {
+        let outages: Vec<OutageView> = outages
+            .into_iter()
+            .map(|outage| OutageView::new(outage, since, until, now))
+            .collect();
+        let mut by_project: BTreeMap<&str, Vec<&OutageView>> = BTreeMap::new();
+        for outage in &outages {
+            by_project.entry(&outage.project).or_default().push(outage);
+        }
+        let projects = by_project
+            .into_iter()
+            .map(|(project, outages)| (project.to_owned(), OutageTotal::of(&outages)))
+            .collect();
+        OutageReport {
+            since,
+            until,
+            total: OutageTotal::of(&outages.iter().collect::<Vec<_>>()),
+            projects,
+            outages,
+        }
+    }
+
+    /// Renders the outages as a table or as CSV, without the totals.
+    pub(crate) fn render(&self, format: Format, is_terminal: bool) -> String {
+        let mut answer = Answer::new(format, COLUMNS, is_terminal);
+        let rows: Vec<_> = self
+            .outages
+            .iter()
+            .map(|outage| outage.row(format))
+            .collect();
+        answer.rows(&rows) + &answer.end()
+    }
+}
+
+impl OutageTotal {
+    fn of(outages: &[&OutageView]) -> OutageTotal {
+        let instances: BTreeSet<&String> = outages.iter().map(|outage| &outage.instance).collect();
+        let seconds = outages.iter().map(|outage| outage.seconds_in_period);
+        OutageTotal {
+            outages: outages.len(),
+            instances: instances.len(),
+            // `sum` would give -0.0 for no outage.
+            seconds: to_tenths(seconds.fold(0.0, |sum, seconds| sum + seconds)),
+        }
+    }
+}
+
+impl OutageView {
+    fn new(outage: Outage, since: UtcTime, until: UtcTime, now: UtcTime) -> OutageView {
+        OutageView {
+            seconds: to_tenths(outage.seconds(now)),
+            seconds_in_period: to_tenths(outage.seconds_between(since, until)),
+            instance: outage.instance,
+            name: outage.name,
+            project: outage.project,
+            host: outage.host,
+            cause: outage.cause.as_str(),
+            started_at: outage.started_at,
+            ended_at: outage.ended_at,
+            state: outage.state.as_str(),
+            resumed_on: outage.resumed_on,
+            incident: outage.incident,
+            remaining: outage.remaining,
+        }
+    }
+
+    /// The values of [`COLUMNS`].
+    fn row(&self, format: Format) -> Vec<Value> {
+        let mut fields = serde_json::to_value(self).unwrap_or_default();
+        let cell = |column: &Column| match fields.get_mut(column.name).map(Value::take) {
+            _ if format == Format::Table && column.name == "started_at" => {
+                self.started_at.to_second_text().into()
+            }
+            Some(Value::Null) if format == Format::Table => "".into(),
+            value => value.unwrap_or_default(),
+        };
+        COLUMNS.iter().map(cell).collect()
+    }
+}
+
+/// Rounds a duration to the precision that its readings have at best.
+pub(crate) fn to_tenths(seconds: f64) -> f64 {
+    (seconds * 10.0).round() / 10.0
+}
