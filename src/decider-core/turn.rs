@@ -342,6 +342,8 @@ impl Turn<'_> {
     pub(super) fn report_suspension(&mut self) {
         let message = if self.case.decider.is_stopped {
             "the stop file suspends all changes; remove it to continue"
+        } else if self.case.masakari_segment().is_some() {
+            "Masakari manages the host, which suspends all changes; disable its segment, or abandon the incident"
         } else if self.case.mode() == Mode::Observe {
             "observe mode suspends all changes; change the mode, or abandon the incident"
         } else {

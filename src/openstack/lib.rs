@@ -15,7 +15,7 @@ mod trust;
 pub use reqwest::{Method, StatusCode};
 
 pub use self::auth::{Credentials, Project, Reference};
-pub use self::catalog::Endpoint;
+pub use self::catalog::{CatalogError, Endpoint};
 pub use self::client::{Call, Client, Settings};
 pub use self::clouds::CloudsError;
 pub use self::error::Error;

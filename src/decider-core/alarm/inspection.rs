@@ -191,7 +191,7 @@ fn is_left_to_others(policy: &Policy, state: &State, name: &str, host: &Host) ->
         Phase::Releasing | Phase::Degraded | Phase::Draining | Phase::Drained => false,
         _ => true,
     };
-    is_failing_over && policy.mode_of(&host.cluster) != Mode::Observe
+    is_failing_over && policy.mode_for(host, state.services.of(name)) != Mode::Observe
 }
 
 fn forget_storage_loss(watched: &mut WatchedHost) {

@@ -10,7 +10,10 @@ use super::reasons::{Finding, Reason};
 use super::rehearsal::CaseBuilder;
 use crate::judge::gates;
 use crate::judge::verdict;
-use crate::{Case, Cause, FenceImpact, Gate, GateReport, Host, Incident, Mode, Storage, Verdict};
+use crate::{
+    Case, Cause, FenceImpact, Gate, GateReport, Host, Incident, MasakariClaim, Mode, Storage,
+    Verdict,
+};
 
 /// Returns the findings about one host. They apply to all its instances.
 pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpact) -> Vec<Finding> {
@@ -19,7 +22,12 @@ pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpac
     if input.facts.decider.is_stopped {
         findings.push(Reason::StopFile.because("the stop file suspends all actions"));
     }
-    if !builder.services.contains_key(name) {
+    if let Some(pause) = &input.state.stored.fleet.pause {
+        findings.push(Reason::Paused.because(pause.describe()));
+    }
+    if let Some(service) = builder.services.get(name) {
+        findings.extend(service.masakari.as_ref().map(masakari_finding));
+    } else {
         let message = "no single nova-compute service has the host's name";
         findings.push(Reason::NoNovaService.because(message));
     }
@@ -65,6 +73,18 @@ pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpac
         findings.push(Reason::PingOnly.because(message));
     }
     findings
+}
+
+fn masakari_finding(claim: &MasakariClaim) -> Finding {
+    match claim {
+        MasakariClaim::Segment(name) => Reason::Masakari.because(format!(
+            "Masakari manages the host in its segment {}, so it is only observed",
+            Name(name)
+        )),
+        MasakariClaim::Unread(error) => Reason::MasakariUnread.because(format!(
+            "the catalog has Masakari, which has not shown whether it manages the host: {error}"
+        )),
+    }
 }
 
 pub(super) fn open_incident(incident: &Incident) -> Finding {
@@ -157,6 +177,8 @@ fn gate_finding(case: &Case, gate: &GateReport) -> Option<Finding> {
         | Cause::MissingRights
         | Cause::NothingEvacuable
         | Cause::NoTarget
+        | Cause::Paused
+        | Cause::MasakariUnread
         | Cause::ApproveMode => return None,
         // These do not apply to a host that dies now.
         Cause::FailedBeforeAuto

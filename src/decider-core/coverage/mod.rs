@@ -309,11 +309,6 @@ fn general_findings(
             findings.push(Reason::LimitedRights.because(format!("{problem}; {effect}")));
         }
     }
-    if input.cloud.catalog.contains("instance-ha") {
-        let message =
-            "the catalog has Masakari; if it evacuates an instance too, the instance is damaged";
-        findings.push(Reason::Masakari.because(message));
-    }
     if input.cloud.catalog.contains("baremetal") {
         let message = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
         findings.push(Reason::Ironic.because(message));

@@ -19,6 +19,8 @@ codes! {
         // The host would not be fenced.
         NoDecider = "no_decider",
         StopFile = "stop_file",
+        Masakari = "masakari",
+        MasakariUnread = "masakari_unread",
         NoAgent = "no_agent",
         NoNovaService = "no_nova_service",
         AgentUntrusted = "agent_untrusted",
@@ -97,7 +99,6 @@ codes! {
         FlavorsHidden = "flavors_hidden",
         TargetsDiffer = "targets_differ",
         LimitedRights = "limited_rights",
-        Masakari = "masakari",
         Ironic = "ironic",
         UnusedSetting = "unused_setting",
         MarksUnread = "marks_unread",
@@ -145,6 +146,8 @@ impl Reason {
         match self {
             Reason::NoDecider => (Unprotected, "start compute-ha-decider on the controllers; if it runs, read its log"),
             Reason::StopFile => (Unprotected, "remove [decider] stop_file, by default /etc/ceilometer/decider/stop"),
+            Reason::Masakari => (Unprotected, "nothing while Masakari protects the host; to switch, disable its segment (docs/guide/masakari.md)"),
+            Reason::MasakariUnread => (Unprotected, "start Masakari's API and let the decider list its segments and hosts, or delete it from Keystone's catalog"),
             Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
             Reason::NoNovaService => (Unprotected, "use the same host name in the agent and in Nova, and check that Nova's cells are up"),
             Reason::AgentUntrusted => (Unprotected, "run compute-ha doctor and fix what it finds"),
@@ -218,7 +221,6 @@ impl Reason {
             Reason::LimitedRights => (Protected, "give the decider a credential as docs/guide/credentials.md describes"),
             Reason::UnusedSetting => (Protected, "correct or remove the entry; cluster names are case-sensitive, and projects are given by ID"),
             Reason::MarksUnread => (Protected, "check that service, and give the decider a credential as docs/guide/credentials.md describes"),
-            Reason::Masakari => (Protected, "remove these hosts from Masakari's failover segments"),
             Reason::Ironic => (Protected, "if Ironic manages the compute hosts, set its [conductor] force_power_state_during_sync = false"),
         }
     }

@@ -109,6 +109,7 @@ impl<'a> CaseBuilder<'a> {
             is_gone: false,
             kdump: KdumpWait::Over,
             auto_since: None,
+            pause: None,
             incident: None,
         }
     }

@@ -15,6 +15,8 @@ codes! {
         OwnHost = "own_host",
         NoCredentials = "no_credentials",
         OpenStackUnavailable = "openstack_unavailable",
+        /// The catalog has Masakari, and it is unknown whether that manages the host.
+        MasakariUnread = "masakari_unread",
         /// Nova's services, the host's instances or the decider's permissions on those instances have not been read
         /// yet.
         AwaitingNova = "awaiting_nova",
@@ -41,6 +43,7 @@ codes! {
         UnaffectedGuests = "unaffected_guests",
 
         StopFile = "stop_file",
+        Paused = "paused",
         ApproveMode = "approve_mode",
         /// Only pings to the storage failed. This occurs only in assessments that 0.7 has stored.
         PingsFiltered = "pings_filtered",
@@ -102,6 +105,8 @@ impl Cause {
             Cause::NothingAffected => "no instance needs the lost storage",
             Cause::UnaffectedGuests => "it would stop guests that may still be working",
             Cause::StopFile => "the stop file exists",
+            Cause::Paused => "fencing is paused",
+            Cause::MasakariUnread => "Masakari has not shown whether it manages the host",
             Cause::ApproveMode => "the cluster is in approve mode",
             Cause::PingsFiltered => "only pings are lost, and the host is still reachable over the storage network",
             Cause::AgentStopped => "its agent was stopped on purpose",
@@ -135,6 +140,7 @@ impl Cause {
             Cause::NoNovaService => (Operator, "the same host name in the agent and in Nova, and a working database in its cell"),
             Cause::PowerOffLimit => (Operator, "a higher power_offs_per_hour"),
             Cause::StopFile => (Operator, "removing the stop file"),
+            Cause::MasakariUnread => (Operator, "an answer from Masakari, or its removal from Keystone's catalog"),
             Cause::FailedBeforeAuto
             | Cause::MassFailure
             | Cause::RoleDown
@@ -156,6 +162,7 @@ impl Cause {
             | Cause::CephClientAlive
             | Cause::CopyUnseen
             | Cause::SharedSecret
+            | Cause::Paused
             | Cause::NoPowerLevel => return None,
         })
     }
@@ -179,6 +186,8 @@ impl Cause {
             | Cause::RoleDown
             | Cause::ForcedDown
             | Cause::Disabled
+            | Cause::MasakariUnread
+            | Cause::Paused
             | Cause::StopFile => true,
             Cause::FailedBeforeAuto
             | Cause::NoFenceDevice

@@ -35,9 +35,33 @@ pub struct Service {
     /// The names of the host's aggregates. They are read only if some host is reserved.
     #[serde(default)]
     pub aggregates: BTreeSet<String>,
+    /// Present if Masakari may evacuate the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masakari: Option<MasakariClaim>,
+}
+
+/// Why the decider must leave a host to Masakari. Two evacuations of one instance would damage it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MasakariClaim {
+    /// The host is in the enabled failover segment of this name.
+    Segment(String),
+    /// Masakari has never answered this process. The text is the latest error.
+    Unread(String),
 }
 
 impl Service {
+    pub(crate) fn masakari_segment(&self) -> Option<&str> {
+        match &self.masakari {
+            Some(MasakariClaim::Segment(name)) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_masakari_unread(&self) -> bool {
+        matches!(self.masakari, Some(MasakariClaim::Unread(_)))
+    }
+
     /// Whether the service's state allows instances to be moved to its host.
     pub(crate) fn is_target(&self) -> bool {
         self.is_enabled && self.is_up && !self.is_forced_down
@@ -355,6 +379,7 @@ mod tests {
             zone: None,
             may_be_ironic: false,
             aggregates: BTreeSet::new(),
+            masakari: None,
         }
     }
 

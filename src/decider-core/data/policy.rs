@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::cloud::Service;
 use super::codes::codes;
+use super::facts::Host;
 
 codes! {
     /// How much the decider may do in a cluster.
@@ -123,6 +125,14 @@ impl Policy {
     /// The mode of one cluster.
     pub fn mode_of(&self, cluster: &str) -> Mode {
         *self.cluster_modes.get(cluster).unwrap_or(&self.mode)
+    }
+
+    /// The mode of one host with this Nova service: that of its cluster, unless Masakari manages it.
+    pub(crate) fn mode_for(&self, host: &Host, service: Option<&Service>) -> Mode {
+        match service.and_then(Service::masakari_segment) {
+            Some(_) => Mode::Observe,
+            None => self.mode_of(&host.cluster),
+        }
     }
 
     /// Whether some cluster is not in `observe` mode.

@@ -84,7 +84,7 @@ fn reason_to_refuse(
     } else if !case.host.is_healthy() {
         Some(format!("{name} is not healthy: {}", turn.finding.evidence))
     } else if !order.is_dry_run && case.mode() == Mode::Observe {
-        Some("the cluster is in observe mode".to_owned())
+        Some(case.describe_observation())
     } else if !case.decider.has_nova {
         Some("the decider has no OpenStack credentials".to_owned())
     } else if turn.is_unknown_to_nova() {

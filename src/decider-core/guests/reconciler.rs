@@ -491,8 +491,8 @@ impl Instance {
         Some(Change::with_detail(state, detail))
     }
 
-    /// Notes when the guest's first run without I/O errors began, which is the end of its downtime. That time is
-    /// forgotten if the run ends before the goal is reached.
+    /// Notes when the guest's first run without I/O errors began. That time is forgotten if
+    /// the run ends before the goal is reached.
     fn update_running_at(&mut self, entry: &Entry, guest: &Guest) {
         let runs_well = guest.state == GuestState::Running && !entry.has_had_io_errors(guest);
         match entry.goal {

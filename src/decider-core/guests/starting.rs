@@ -334,8 +334,7 @@ fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<Progress> {
     if let Some(why) = server.opt_out(policy) {
         Some(Progress::Declined(why.to_string()))
     } else if turn.case.mode() == Mode::Observe {
-        let why = "the cluster is in observe mode";
-        Some(Progress::Declined(why.to_owned()))
+        Some(Progress::Declined(turn.case.describe_observation()))
     } else if policy.crash_restarts_per_hour == 0 {
         let why = "its guest has died, and crash_restarts_per_hour is 0";
         Some(Progress::Declined(why.to_owned()))

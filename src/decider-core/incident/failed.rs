@@ -86,6 +86,31 @@ pub(crate) fn gather_for_incident(turn: &mut Turn<'_>, incident: &mut Incident) 
     }
 }
 
+/// Journals when someone else, such as Masakari, has begun to evacuate an observed host, and how much sooner `auto` mode
+/// would have acted.
+fn compare_with_other_evacuator(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
+    if incident.evacuated_by_others_at.is_some() {
+        return;
+    }
+    let Some(requested_at) = host_instances.first_evacuation_since(incident.failed_at) else {
+        return;
+    };
+    incident.evacuated_by_others_at = Some(requested_at);
+    let waited = between(incident.failed_at, requested_at).as_secs();
+    let mut message = format!("someone else has requested an evacuation after {waited} s");
+    if let Some(would_fence_at) = incident.would_fence_at
+        && would_fence_at < requested_at
+    {
+        let gain = between(would_fence_at, requested_at).as_secs();
+        message += &format!("; auto mode would have fenced the host {gain} s sooner");
+    }
+    turn.journal(EventKind::Instance, message);
+}
+
 /// Enters `fencing` if the grace period has ended, all gates are open, and Nova and the BMC have been read again.
 fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     let assessment = turn.case.assess();
@@ -170,14 +195,17 @@ fn level_to_confirm_off<'a>(turn: &'a Turn<'_>) -> Option<&'a String> {
 }
 
 /// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of
-/// missing configuration is treated as open.
+/// missing configuration, or of what Masakari has done to the host's service, is treated as open.
 fn record_would_fence(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
     if !assessment.is_due() || incident.would_fence_at.is_some() {
         return;
     }
-    let lacks_only_configuration =
-        |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
-    if !assessment.closed_gates().all(lacks_only_configuration) {
+    let has_masakari = turn.case.masakari_segment().is_some();
+    let would_be_open = |gate: &GateReport| {
+        gate.opened_by == Some(Opener::Configuration)
+            || (has_masakari && gate.gate == Gate::ForeignChange)
+    };
+    if !assessment.closed_gates().all(would_be_open) {
         if is_time_to_report_gates(turn, incident) {
             journal_closed_gates(turn, assessment);
         }
@@ -299,6 +327,10 @@ fn raise_need_for_remedy(
         Cause::OwnHost => turn.report_own_host(),
         Cause::PowerOffLimit => turn.report_power_off_limit(),
         Cause::StopFile => turn.report_suspension(),
+        Cause::MasakariUnread if is_openstack_overdue => {
+            let message = format!("{}; the fence needs {}", cause.summary(), gate.remedy);
+            turn.raise_need(NeedCode::Suspended, message);
+        }
         // If any other cause lasts, the watchdog reports that the host stays unfenced.
         _ => {}
     }

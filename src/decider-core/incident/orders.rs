@@ -120,6 +120,13 @@ pub(crate) fn apply(
     command: &Command,
 ) -> Result<String, String> {
     let by = &command.by;
+    let would_act = matches!(
+        command.order,
+        Order::Approve { .. } | Order::ConfirmOff { .. } | Order::Recover { .. }
+    );
+    if would_act && let Some(why) = turn.case.describe_masakari() {
+        return Err(why);
+    }
     let open_incident = incident.filter(|incident| incident.closed.is_none());
     match (&command.order, open_incident) {
         (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, by),

@@ -68,6 +68,9 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     {
         message += &format!("; the grace period ends in {} s", grace.remaining_seconds);
     }
+    if let Some(remark) = case.describe_masakari() {
+        message += &format!("; {remark}");
+    }
     turn.journal(EventKind::Opened, message);
     Some(incident)
 }

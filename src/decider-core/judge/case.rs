@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use ha_model::{UtcTime, is_same_host};
+use ha_model::{Name, UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
 use super::peers::Peers;
 use crate::{
     Approval, Cause, Decider, Devices, FenceImpact, Heartbeat, History, Host, HostCrash,
-    HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage, Timer, between,
-    seconds,
+    HostRecord, Listing, Mode, Pause, Policy, Power, ProbeResult, Service, ServiceReport, Storage,
+    Timer, between, seconds,
 };
 
 /// Maximum age of the evidence on which an effect may be based.
@@ -57,6 +57,8 @@ pub struct Case {
     pub kdump: KdumpWait,
     /// When the host's cluster entered `auto` mode.
     pub auto_since: Option<UtcTime>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Pause>,
     pub incident: Option<IncidentView>,
 }
 
@@ -142,7 +144,30 @@ impl Case {
     }
 
     pub(crate) fn mode(&self) -> Mode {
-        self.policy.mode_of(&self.host.cluster)
+        self.policy.mode_for(&self.host, self.service())
+    }
+
+    fn service(&self) -> Option<&Service> {
+        self.nova.history.as_ref().map(|history| &history.service)
+    }
+
+    /// The enabled failover segment through which Masakari manages the host.
+    pub(crate) fn masakari_segment(&self) -> Option<&str> {
+        self.service()?.masakari_segment()
+    }
+
+    /// Says that the host is left to Masakari; None if it is not.
+    pub(crate) fn describe_masakari(&self) -> Option<String> {
+        let segment = Name(self.masakari_segment()?);
+        Some(format!(
+            "Masakari manages the host in its segment {segment}, so it is only observed"
+        ))
+    }
+
+    /// Says why a host that is in `observe` mode is so.
+    pub(crate) fn describe_observation(&self) -> String {
+        self.describe_masakari()
+            .unwrap_or_else(|| "the cluster is in observe mode".to_owned())
     }
 
     /// Whether this decider runs on the host that is being assessed.
@@ -156,9 +181,13 @@ impl Case {
     /// has already carried out, and a duplicate (a guest that may run here although it belongs on another host).
     pub(crate) fn approver(&self) -> Option<&str> {
         let incident = self.incident.as_ref()?;
-        // An approval is valid from when it was given until it expires.
+        // An approval is valid from when it was given until it expires, or a pause begins.
         if let Some(approval) = &incident.approval
             && (approval.at..approval.until).contains(&self.at)
+            && self
+                .pause
+                .as_ref()
+                .is_none_or(|pause| pause.at < approval.at)
         {
             return Some(&approval.by);
         }
@@ -399,6 +428,8 @@ impl Case {
             Some(Cause::Unsettled)
         } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
             Some(Cause::StaleEvidence)
+        } else if self.service().is_some_and(Service::is_masakari_unread) {
+            Some(Cause::MasakariUnread)
         } else {
             None
         }

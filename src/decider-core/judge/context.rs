@@ -100,6 +100,7 @@ impl Context<'_> {
             impact,
             kdump: kdump_wait(&memory.reads, &devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
+            pause: state.stored.fleet.pause.clone(),
             host,
             devices,
             record,

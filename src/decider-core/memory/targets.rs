@@ -238,7 +238,7 @@ impl<'a> Candidates<'a> {
 impl Service {
     /// Whether the service is working, but disabled with `reserved` in the reason.
     pub fn is_reserved(&self) -> bool {
-        if self.is_enabled || !self.is_up || self.is_forced_down {
+        if self.is_enabled || !self.is_up || self.is_forced_down || self.masakari.is_some() {
             return false;
         }
         self.disabled_reason

@@ -10,6 +10,8 @@
 //!
 //! [`HostInstances`] is one reading of a host's instances and migrations. "Here" and "the host" mean that host.
 
+use ha_model::UtcTime;
+
 use super::host_instances::HostInstances;
 use crate::{Guest, InstanceState, Migration, Server};
 
@@ -351,6 +353,14 @@ impl<'a> HostInstances<'a> {
             .map(|migration| migration.id)
             .max()
             .unwrap_or(0)
+    }
+
+    /// When the first evacuation from the host was requested after this time, by Nova's clock.
+    pub(crate) fn first_evacuation_since(self, since: UtcTime) -> Option<UtcTime> {
+        self.evacuations()
+            .filter_map(|migration| migration.created_at)
+            .filter(|at| *at > since)
+            .min()
     }
 
     pub(crate) fn last_evacuation_id_of(self, id: &str) -> u64 {

@@ -647,6 +647,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         let is_reachable = power.is_ok();
         let has_log = is_reachable && level == "bmc";
         checks.push(LevelCheck {
+            slowness: None,
             outlets_off: Vec::new(),
             level: level.clone(),
             log: has_log.then(|| machine.event_log.read(LogEntry::LAST, cloud.now)),
@@ -662,6 +663,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
     // The blocklist has no power state, and counts as on while Ceph answers.
     if let Some(level) = &machine.devices.storage {
         checks.push(LevelCheck {
+            slowness: None,
             outlets_off: Vec::new(),
             level: level.id.clone(),
             system_uuid: None,

@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
-    Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, Migration, Server, Service,
+    Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, MasakariClaim, Migration,
+    Server, Service,
 };
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
@@ -54,6 +55,7 @@ pub struct Nova {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ComputeService {
+    pub masakari: Option<MasakariClaim>,
     /// The reason why the service is disabled; None if it is enabled.
     pub disabled: Option<String>,
     pub is_forced_down: bool,
@@ -110,6 +112,7 @@ impl ComputeService {
             zone: self.zone.clone(),
             may_be_ironic: false,
             aggregates: self.aggregates.clone(),
+            masakari: self.masakari.clone(),
         }
     }
 

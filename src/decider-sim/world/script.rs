@@ -10,8 +10,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
-    AttachmentState, Command, DrainOrder, DrillOrder, Group, GuestDevices, GuestState, Migration,
-    Order, Resources, Server, StorageLevel,
+    AttachmentState, Command, DrainOrder, DrillOrder, Group, GuestDevices, GuestState,
+    MasakariClaim, Migration, Order, Resources, Server, StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -162,6 +162,13 @@ impl World {
             ["aggregates", names] => {
                 let service = nova.services.get_mut(host).unwrap();
                 service.aggregates.extend(split_list(names));
+            }
+            ["masakari", claim] => {
+                nova.services.get_mut(host).unwrap().masakari = match claim {
+                    "off" => None,
+                    "unread" => Some(MasakariClaim::Unread("connection refused".to_owned())),
+                    segment => Some(MasakariClaim::Segment(segment.to_owned())),
+                };
             }
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
             ["queue-purged"] => nova.delete_queue(host),

@@ -27,6 +27,7 @@ use super::direct::DirectClient;
 use super::failure::{is_not_found, request_failure};
 use super::listing::Listing;
 use super::marks::MarkCache;
+use super::masakari::{self, MasakariCache};
 use super::placement;
 use super::records::{self, InstanceAction, ServerFields};
 
@@ -62,6 +63,8 @@ pub struct Nova {
     suspects_hung_cell: AtomicBool,
     /// The cached `evacuable` marks of aggregates and images.
     pub(super) marks: Arc<MarkCache>,
+    masakari: Client,
+    masakari_cache: Arc<MasakariCache>,
     warnings: Vec<String>,
 }
 
@@ -90,6 +93,8 @@ impl Nova {
         Nova {
             neutron: DirectClient::new(client.for_service("network", "v2.0")),
             cinder: OnceCell::new(),
+            masakari: client.for_service(masakari::SERVICE_TYPE, "v1"),
+            masakari_cache: Arc::default(),
             client,
             suspects_hung_cell: AtomicBool::new(false),
             marks: Arc::default(),
@@ -107,6 +112,7 @@ impl Nova {
         Nova {
             suspects_hung_cell: AtomicBool::new(self.suspects_hung_cell.load(Ordering::Relaxed)),
             marks: Arc::clone(&self.marks),
+            masakari_cache: Arc::clone(&self.masakari_cache),
             ..Nova::with_client(self.client.detached())
         }
     }
@@ -142,17 +148,22 @@ impl Nova {
             .check_keystone()
             .await
             .map_err(request_failure)?;
+        let catalog = self.client.service_types().await.map_err(request_failure)?;
+        let has_masakari = catalog.contains(masakari::SERVICE_TYPE);
+        let read_masakari = async {
+            if has_masakari {
+                self.masakari_cache.refresh(&self.masakari).await;
+            }
+        };
+        let (services, ()) = tokio::join!(self.list_services(), read_masakari);
+        let mut services = services?;
+        if has_masakari {
+            self.masakari_cache.mark(&mut services).await;
+        }
         // A `baremetal` entry in the catalog means that the cloud has Ironic, so any service may manage bare-metal
         // nodes.
-        let has_ironic = self
-            .client
-            .service_types()
-            .await
-            .map_err(request_failure)?
-            .contains("baremetal");
-        let mut services = self.list_services().await?;
         for service in &mut services {
-            service.may_be_ironic = has_ironic;
+            service.may_be_ironic = catalog.contains("baremetal");
         }
         // A reserved host is a disabled spare. The aggregates serve only to choose such a spare for a failed host.
         if services.iter().any(Service::is_reserved) {

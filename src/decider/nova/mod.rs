@@ -13,6 +13,7 @@ mod leftovers;
 mod listing;
 mod lost_requests;
 mod marks;
+mod masakari;
 mod placement;
 mod ports;
 mod queued;
@@ -25,3 +26,4 @@ mod volumes;
 
 pub use self::aggregates::Aggregate;
 pub use self::compute::Nova;
+pub use self::masakari::SERVICE_TYPE as MASAKARI_SERVICE_TYPE;

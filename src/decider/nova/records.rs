@@ -49,6 +49,7 @@ pub(super) fn parse_service(value: &Value) -> Result<Service, RecordError> {
         // The caller fills these in from other requests.
         may_be_ironic: false,
         aggregates: BTreeSet::new(),
+        masakari: None,
     })
 }
 

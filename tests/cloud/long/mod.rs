@@ -15,6 +15,7 @@ mod duplicates;
 mod guests;
 mod kolla;
 mod lost_evacuations;
+mod masakari;
 mod moved_volumes;
 mod old_credential;
 mod operations;

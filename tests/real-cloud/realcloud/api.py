@@ -13,7 +13,8 @@ CATALOG = {"identity": ("keystone", 5000, "/v3"), "compute": ("nova", 8774, "/v2
            "placement": ("placement", 8778, ""), "image": ("glance", 9292, ""), "network": ("neutron", 9696, ""),
            "block-storage": ("cinder", 8776, "/v3"), "key-manager": ("barbican", 9311, ""),
            "instance-ha": ("masakari", 15868, "/v1")}
-MICROVERSIONS = {"compute": "compute 2.94", "placement": "placement 1.39", "block-storage": "volume 3.64"}
+MICROVERSIONS = {"compute": "compute 2.94", "placement": "placement 1.39", "block-storage": "volume 3.64",
+                 "instance-ha": "instance-ha 1.2"}
 IMAGE = "0a0a0a0a-0000-4000-8000-000000000001"
 NETWORK_NAME = "tenant"
 # The project of all instances. The decider's user has no role in it.

@@ -129,7 +129,7 @@ def identity(lab: Lab) -> None:
 
 def catalog(lab: Lab) -> None:
     client = Client()
-    # The product would warn about Masakari, which only the benchmark starts.
+    # `lab masakari start` adds Masakari. The product acts on no host while it is listed and does not answer.
     for kind in CATALOG.keys() - {"identity", "instance-ha"}:
         service = client.create("identity", "service", type=kind, name=CATALOG[kind][0])
         for interface in "public", "internal":

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from . import (bench, bringup, broker, configure, credentials, faults, init, install, instances, kolla, machines,
-               pinger, proxy, safe_boot, services, verify, witness)
+               masakari, pinger, proxy, safe_boot, services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
 from .soak import runner as soak_runner

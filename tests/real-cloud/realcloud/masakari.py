@@ -1,9 +1,9 @@
-"""Runs Masakari's API and engine with their default settings, for comparison. It has no monitors and no fencing."""
+"""Runs Masakari's API and engine with their default settings. It has no monitors and no fencing."""
 import shutil
 from datetime import datetime, timezone
 
 from . import services
-from .api import Client
+from .api import CATALOG, Client, url
 from .bringup import wait_for_apis
 from .layout import CONTROL_PLANE, NODES, Lab, wait_for
 from .machines import run_on
@@ -25,6 +25,15 @@ def start(lab: Lab) -> None:
         for node in NODES:
             host = {"name": node, "type": "compute", "control_attributes": "SSH"}
             client.request("POST", SERVICE, hosts_path(client), {"host": host})
+
+
+def register() -> None:
+    """Adds Masakari to Keystone's catalog, where the product finds it."""
+    client = Client()
+    service = client.create("identity", "service", type=SERVICE, name=CATALOG[SERVICE][0])
+    for interface in "public", "internal":
+        client.create("identity", "endpoint", service_id=service, interface=interface, region_id="RegionOne",
+                      url=url(SERVICE))
 
 
 def hosts_path(client: Client) -> str:

@@ -9,9 +9,9 @@ use ha_decider_core::coverage::{
 };
 use ha_decider_core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Gateway, Group, Guest, GuestDevices,
-    GuestState, Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode,
-    PastFence, Policy, Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage,
-    StorageLevel, Stored, Verification,
+    GuestState, Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, MasakariClaim, Migration,
+    Mode, PastFence, Pause, Policy, Preflight, Probe, ProbeResult, Right, Server, Service, State,
+    Storage, StorageLevel, Stored, Verification,
 };
 use ha_model::UtcTime;
 use serde_json::json;
@@ -89,6 +89,7 @@ fn healthy_host(_: &str) -> Host {
 
 fn service(host: &str) -> Service {
     Service {
+        masakari: None,
         id: host.to_owned(),
         host: format!("{host}.cloud"),
         is_enabled: true,
@@ -432,6 +433,9 @@ type Inject = fn(&mut Site);
 const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, ":", |_| {}),
     (Unprotected, "stop_file:", |site| site.input.facts.decider.is_stopped = true),
+    (NeedsApproval, "paused:", |site| site.stored.fleet.pause = Some(Pause { by: "ana".into(), reason: "cabling".into(), at: now(), until: now() })),
+    (Unprotected, "masakari:", |site| site.input.cloud.services[0].masakari = Some(MasakariClaim::Segment("a".into()))),
+    (Unprotected, "masakari_unread:", |site| site.input.cloud.services[0].masakari = Some(MasakariClaim::Unread("503".into()))),
     (Unprotected, "no_agent:unknown_disk", |site| { site.input.facts.hosts.remove("a"); site.input.guests.clear(); }),
     (Unprotected, "no_agent:", |site| site.host("a").is_compute = false),
     (Unprotected, "no_nova_service:", |site| drop(site.input.cloud.services.remove(0))),
@@ -638,7 +642,6 @@ fn every_reason_is_tested_and_documented() {
         "capacity_unknown",
         "flavors_hidden",
         "limited_rights",
-        "masakari",
         "unused_setting",
         "marks_unread",
         "ironic",
@@ -732,9 +735,6 @@ fn missing_data_adds_a_warning_and_leaves_instances_protected() {
                 .cloud
                 .unread_marks
                 .insert(MarkSource::Image, "503".into());
-        }),
-        ("masakari", |site| {
-            site.input.cloud.catalog = ["instance-ha".to_owned()].into();
         }),
         ("ironic", |site| {
             let cloud = &mut site.input.cloud;

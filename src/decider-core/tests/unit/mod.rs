@@ -247,6 +247,7 @@ fn powered_off_host() -> Case {
 
 fn service(host: &str) -> History {
     let service = Service {
+        masakari: None,
         id: host.to_owned(),
         host: host.to_owned(),
         is_enabled: true,

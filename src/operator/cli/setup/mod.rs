@@ -18,7 +18,7 @@ use clap::Args;
 use ha_app::output::print_line;
 use ha_app::{ConfigArgs, DaemonError, check_config, files, signals};
 use ha_config::Scope;
-use ha_decider::nova::Nova;
+use ha_decider::nova::{MASAKARI_SERVICE_TYPE, Nova};
 use ha_fence::secret_file;
 use ha_model::Secret;
 use ha_openstack::{Credentials, Settings, TlsFiles, clouds};
@@ -33,9 +33,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name of the cloud in the written file, unless `[decider] cloud` names another.
 const DEFAULT_CLOUD_NAME: &str = "compute-ha";
-
-/// The type in Keystone's catalog of Masakari, an OpenStack service that also evacuates failed hosts.
-const MASAKARI_SERVICE_TYPE: &str = "instance-ha";
 
 /// The arguments of `compute-ha setup`.
 #[derive(Debug, Args)]
@@ -136,7 +133,7 @@ impl Setup<'_> {
         let installed = read_installed_credential(self.output, self.cloud_name, &account)?;
         if service_types.contains(MASAKARI_SERVICE_TYPE) {
             print_line!(
-                "warning: this cloud runs Masakari; disable it before leaving observe mode"
+                "note: this cloud runs Masakari; the hosts of its enabled segments are only observed"
             )?;
         }
 

@@ -284,6 +284,7 @@ async fn execute(
         }),
         Action::CheckRights { samples } => Outcome::Preflight(nova.preflight(samples).await),
         Action::CheckDevices => Outcome::Devices(vec![LevelCheck {
+            slowness: None,
             outlets_off: Vec::new(),
             level: "bmc".to_owned(),
             power: Ok(Power::On),
