@@ -184,6 +184,7 @@ const TASKS: [(&str, &[&str]); 7] = [
     (
         "Maintain",
         &[
+            "pause",
             "drain",
             "maintenance",
             "confirm-identity",

@@ -12,6 +12,7 @@
 //! | `outages` | when each guest stopped working, and when it ran again |
 //! | `step`, `host_step` | which hosts need attention, and what happens for each |
 //! | `alarm` | the escalation of guests that are down, whatever their host's verdict |
+//! | `pause` | the operator's pause of all new fences |
 //! | `incident` | the phases of an incident, its watchdog, and the operator's commands |
 //! | `drain` | emptying a running host |
 //! | `guests` | the loop that starts the guests that should run, and evacuations |

@@ -35,7 +35,7 @@ use super::memory::hosts_to_process::HostsToProcess;
 use super::memory::requests::Finished;
 use super::memory::state::State;
 use super::report::{Event, EventKind, Report};
-use crate::Order;
+use crate::{Order, pause};
 
 /// How soon a failed listing is repeated.
 const LISTING_RETRY: Duration = seconds(5);
@@ -146,6 +146,7 @@ fn apply_evidence_and_replies(
         brokers::search_due_hosts(state, facts, timer);
     }
     let fleet = &mut state.stored.fleet;
+    pause::expire(fleet, timer.now, report);
     fleet.outages.expire(policy.domain_grace, timer);
     fleet
         .power_offs
@@ -399,7 +400,10 @@ fn build_agenda<'a>(
         .map(|name| (name.clone(), Vec::new()))
         .collect();
     for command in &facts.commands {
-        if let Some(response) = alarm::record::answer(state, command, timer, &mut output.report) {
+        let report = &mut output.report;
+        let response = pause::answer(&mut state.stored.fleet, command, timer.now, report)
+            .or_else(|| alarm::record::answer(state, command, timer, report));
+        if let Some(response) = response {
             output.responses.push((command.id, response));
             continue;
         }

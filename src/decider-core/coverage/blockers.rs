@@ -16,7 +16,8 @@ use crate::{Mode, name_list};
 const CLOUD_REASONS: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
 
 /// The reasons that prevent fencing of individual hosts.
-const HOST_REASONS: [Reason; 10] = [
+const HOST_REASONS: [Reason; 11] = [
+    Reason::MasakariUnread,
     Reason::NoAgent,
     Reason::NoNovaService,
     Reason::AgentUntrusted,

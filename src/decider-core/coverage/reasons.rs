@@ -55,6 +55,7 @@ codes! {
 
         // The recovery would need an approval. With `ConvergedRole`, that is so only after a loss of storage.
         ApproveMode = "approve_mode",
+        Paused = "paused",
         SharedSecret = "shared_secret",
         AgentStopped = "agent_stopped",
         TooFewObservers = "too_few_observers",
@@ -177,6 +178,7 @@ impl Reason {
             Reason::StartsOnBoot => (Unprotected, "run virsh autostart --disable UUID on its host, and set ON_BOOT=ignore for libvirt-guests"),
 
             Reason::ApproveMode => (NeedsApproval, "switch the cluster to auto mode when you trust its record"),
+            Reason::Paused => (NeedsApproval, "wait, or run `compute-ha pause --end`"),
             Reason::SharedSecret => (NeedsApproval, "run the playbook, or give the host a key of its own (docs/guide/security.md)"),
             Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
             Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings; an observer probes at most 5,000 learned addresses, and logs the hosts that it skips"),

@@ -22,12 +22,19 @@ pub struct Command {
 #[serde(rename_all = "snake_case", tag = "command")]
 pub enum Order {
     /// Asks why a host is or is not fenced.
-    Explain { host: String },
+    Explain {
+        host: String,
+    },
     /// Approves fencing for all these incidents. If any ID is invalid, nothing is approved. If an incident's host is
     /// already fenced, the approval retries the evacuations that are waiting for an operator.
-    Approve { incidents: Vec<u64>, until: UtcTime },
+    Approve {
+        incidents: Vec<u64>,
+        until: UtcTime,
+    },
     /// States that the host is powered off.
-    ConfirmOff { incident: u64 },
+    ConfirmOff {
+        incident: u64,
+    },
     /// Powers an evacuated host on and returns it to service.
     Recover {
         incident: u64,
@@ -39,19 +46,32 @@ pub enum Order {
         is_queue_purged: bool,
     },
     /// Closes an incident without changing the host or Nova.
-    Abandon { incident: u64 },
+    Abandon {
+        incident: u64,
+    },
     /// Asks for a new coverage report. The core only acknowledges it; the daemon makes the report.
     RefreshCoverage,
     /// Asks for a check of these agents' fence devices, ahead of the hourly one.
-    CheckDevices { hosts: Vec<String> },
+    CheckDevices {
+        hosts: Vec<String>,
+    },
     /// States that the configured fence devices belong to this host.
-    ConfirmIdentity { host: String },
+    ConfirmIdentity {
+        host: String,
+    },
     /// Rehearses a failover.
     Drill(DrillOrder),
     /// Empties a running host.
     Drain(DrainOrder),
     /// Cancels the host's drain, or returns the drained host to service.
-    EndDrain { host: String },
+    EndDrain {
+        host: String,
+    },
+    /// Holds back every new fence up to this time. It replaces an earlier pause.
+    Pause {
+        until: UtcTime,
+    },
+    EndPause,
 }
 
 /// The emptying of a running host by migration.

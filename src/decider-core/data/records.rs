@@ -94,6 +94,17 @@ pub struct FleetRecord {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub power_offs: BTreeMap<String, UtcTime>,
     pub outages: Outages,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Pause>,
+}
+
+/// An operator's order to begin no fence for a while.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Pause {
+    pub by: String,
+    pub reason: String,
+    pub at: UtcTime,
+    pub until: UtcTime,
 }
 
 /// What is known of the outages that several hosts share.

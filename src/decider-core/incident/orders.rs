@@ -26,7 +26,10 @@ pub(crate) fn resolve_hosts(
     now: UtcTime,
 ) -> Result<Vec<String>, String> {
     match order {
-        Order::RefreshCoverage | Order::CheckDevices { .. } => Ok(Vec::new()),
+        Order::RefreshCoverage
+        | Order::CheckDevices { .. }
+        | Order::Pause { .. }
+        | Order::EndPause => Ok(Vec::new()),
         Order::Approve {
             incidents, until, ..
         } => {

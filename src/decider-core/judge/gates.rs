@@ -575,11 +575,14 @@ fn weigh_storage_failure(
     closed_with(Cause::UnaffectedGuests, detail)
 }
 
-/// The gate `operator`: closed by the stop file, by `approve` mode, if the host may still be working, or if its
-/// readings could be forged.
+/// The gate `operator`: closed by the stop file, a pause or `approve` mode, if the host may still be working, or if
+/// its readings could be forged.
 fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     if case.decider.is_stopped {
         return closed(Cause::StopFile);
+    }
+    if let Some(pause) = &case.pause {
+        return closed_with(Cause::Paused, pause.describe());
     }
     check_host_cannot_be_working(case, verdict)?;
     if case.host.uses_shared_secret {

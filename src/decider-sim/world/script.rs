@@ -412,6 +412,10 @@ fn parse_order(words: &[&str], clock: Seconds) -> Order {
             moves_stopped: rest.contains(&"stopped"),
             is_dry_run: rest.contains(&"dry-run"),
         }),
+        ["pause", duration] => Order::Pause {
+            until: utc(clock + time(duration)),
+        },
+        ["end-pause"] => Order::EndPause,
         ["end-drain", host] => Order::EndDrain {
             host: host.to_owned(),
         },

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ha_decider_core::coverage::{Blocker, Reason};
-use ha_decider_core::{Cause, Event, EventKind};
+use ha_decider_core::{Cause, Event, EventKind, Pause};
 use ha_model::UtcTime;
 
 /// How long a blocker must persist before it is journalled. An API restart takes less time, so it is not reported.
@@ -90,6 +90,7 @@ pub(super) fn codes() -> Vec<&'static str> {
         Cause::OpenStackUnavailable.as_str(),
         CLOUD_UNLISTED,
         Reason::StopFile.as_str(),
+        Reason::Paused.as_str(),
     ];
     daemon_codes
         .into_iter()
@@ -123,6 +124,15 @@ pub(super) fn stop_file() -> Blocker {
         is_of_cloud: false,
         message: "the stop file suspends all actions".to_owned(),
         remedy: Reason::StopFile.remedy().to_owned(),
+    }
+}
+
+pub(super) fn paused(pause: &Pause) -> Blocker {
+    Blocker {
+        code: Reason::Paused.to_string(),
+        is_of_cloud: false,
+        message: pause.describe(),
+        remedy: Reason::Paused.remedy().to_owned(),
     }
 }
 

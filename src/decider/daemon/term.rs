@@ -245,6 +245,11 @@ impl Term {
         if facts.decider.is_stopped {
             current.push(blockers::stop_file());
         }
+        let pause = self
+            .state
+            .as_ref()
+            .and_then(|state| state.stored().fleet.pause.as_ref());
+        current.extend(pause.map(blockers::paused));
         current.extend(self.coverage.blockers.iter().cloned());
         current
     }

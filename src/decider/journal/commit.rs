@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ha_db::error::StoreError;
 use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
-use ha_decider_core::{Event, EventKind, HostRecord, Report, Stored};
+use ha_decider_core::{Event, EventKind, HostRecord, Pause, Report, Stored};
 
 use super::amendments::RecordCache;
 use super::columns::{encode, name, number};
@@ -47,6 +47,15 @@ impl Journal {
     pub async fn host_records(&self) -> Result<BTreeMap<String, HostRecord>, JournalError> {
         let stored = query!(self.reader, |session| records::load(session).await)?;
         Ok(stored.hosts)
+    }
+
+    /// Returns the pause of all new fences, unless it has expired.
+    pub async fn pause(&self) -> Result<Option<Pause>, JournalError> {
+        query!(self.reader, |session| {
+            let pause = records::load_fleet(session).await?.pause;
+            let now = session.now().await?;
+            Ok(pause.filter(|pause| pause.until.unix_micros() > now))
+        })
     }
 
     /// Commits a step's events, writes and answers in one transaction, if this decider still holds the lease.

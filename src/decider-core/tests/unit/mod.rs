@@ -240,6 +240,7 @@ fn powered_off_host() -> Case {
         ceph_clients: CephClients::Unknown,
         is_gone: false,
         kdump: KdumpWait::Over,
+        pause: None,
         auto_since: None,
         incident: None,
     }

@@ -11,7 +11,7 @@ use ha_support::text::printable;
 use serde_json::{Value, json};
 
 use super::page::{Page, format_utc};
-use super::{Failure, incident, parse_incident_id, resolve_host, run_with_journal, validate_time};
+use super::{Failure, incident, pause, resolve_host, run_with_journal, validate_time};
 
 /// Maximum number of closed incidents listed. The output notes when older ones are omitted.
 const CLOSED_MAX: u16 = 1000;
@@ -42,6 +42,9 @@ struct List {
     now: UtcTime,
     since: UtcTime,
     deciders: Vec<RunningDecider>,
+    /// The host that the list is limited to.
+    host: Option<String>,
+    pause: Option<Pause>,
     incidents: Vec<Incident>,
     outages: Vec<Outage>,
     /// Whether older closed incidents were left out because of `CLOSED_MAX`.
@@ -139,6 +142,7 @@ impl List {
         json!({
             "now": Value::from(self.now),
             "deciders": self.deciders,
+            "pause": self.pause.as_ref().map(pause::to_json),
             "incidents": incidents,
             "is_truncated": self.is_truncated,
         })
@@ -147,6 +151,9 @@ impl List {
     fn render(&self, width: usize) -> String {
         let mut page = Page::new(width);
         render_deciders(&mut page, &self.deciders);
+        if let Some(pause) = &self.pause {
+            page.field("PAUSED", &pause.describe());
+        }
         for incident in &self.incidents {
             incident::render_summary(&mut page, incident, self.outages_of(incident), self.now);
         }

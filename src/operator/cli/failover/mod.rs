@@ -13,6 +13,7 @@ mod leader;
 mod orders;
 mod outages;
 mod page;
+pub(super) mod pause;
 mod progress;
 
 use ha_app::{ConfigArgs, DaemonError};
