@@ -167,7 +167,7 @@ impl Outcome {
             "unknown_capacity": self.plan.unknown_capacity,
             "warning": self.plan.warning,
             "plan": self.plan.instances,
-            "incident": progress.map(|progress| incident::to_json(&progress.incident)),
+            "incident": progress.map(|progress| incident::to_json(&progress.incident, &progress.outages)),
             "timeline": progress.map(|progress| &progress.timeline),
         })
     }

@@ -185,7 +185,7 @@ impl Explanation {
             "warning": warning,
             "assessment": report.assessment,
             "incident_id": incident_id,
-            "incident": report.incident.as_ref().map(incident::to_json),
+            "incident": report.incident.as_ref().map(|incident| incident::to_json(incident, &[])),
         })
     }
 
@@ -215,8 +215,8 @@ impl Explanation {
         }
         render_assessment(&mut page, &report.assessment);
         if let Some(open) = &report.incident {
-            incident::render_summary(&mut page, open, self.now);
-            incident::render_instances(&mut page, open);
+            incident::render_summary(&mut page, open, &[], self.now);
+            incident::render_instances(&mut page, open, &[]);
         }
         page.finish()
     }

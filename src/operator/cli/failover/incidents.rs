@@ -10,6 +10,7 @@ use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::printable;
 use serde_json::{Value, json};
 
+use super::incident_name::IncidentName;
 use super::page::{Page, format_utc};
 use super::{Failure, incident, pause, resolve_host, run_with_journal, validate_time};
 
@@ -19,9 +20,10 @@ const CLOSED_MAX: u16 = 1000;
 /// The arguments of `compute-ha incidents`.
 #[derive(Debug, clap::Args)]
 pub struct IncidentsArgs {
-    /// Show this incident with its timeline and instances
-    #[arg(value_parser = parse_incident_id, conflicts_with_all = ["since", "host"])]
-    id: Option<u64>,
+    /// Show this incident with its timeline and instances. A host's name stands for its open incident, or else its
+    /// latest one
+    #[arg(value_name = "ID|HOST", value_parser = IncidentName::parse, conflicts_with_all = ["since", "host"])]
+    incident: Option<IncidentName>,
 
     /// Also list the incidents closed since this time, such as "2026-03-01 02:00" (UTC unless it has an offset), or
     /// within this age
@@ -76,9 +78,15 @@ fn list_incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), Daemo
     })
 }
 
-fn show_incident(config: &ConfigArgs, id: u64, format: Format) -> Result<(), DaemonError> {
-    let what = format!("reading incident {id}");
-    let read = async |_: &Settings, journal: &Journal| Details::read(journal, id).await;
+fn show_incident(
+    config: &ConfigArgs,
+    name: &IncidentName,
+    format: Format,
+) -> Result<(), DaemonError> {
+    let what = format!("reading {name}");
+    let read = async |_: &Settings, journal: &Journal| {
+        Details::read(journal, name.latest(journal).await?).await
+    };
     run_with_journal(config, &what, read, |_, details| {
         format::print_result(format, &details.to_json(), |options| {
             details.render(options.width)

@@ -8,6 +8,7 @@ mod drain;
 mod drill;
 mod explain;
 mod incident;
+mod incident_name;
 mod incidents;
 mod leader;
 mod orders;

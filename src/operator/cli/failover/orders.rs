@@ -12,9 +12,10 @@ use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
+use super::incident_name::IncidentName;
 use super::leader::{self, NoAnswer, Reply};
 use super::page::{Page, format_utc};
-use super::{Failure, parse_incident_id, resolve_host, run_with_journal, validate_time};
+use super::{Failure, resolve_host, run_with_journal, validate_time};
 use crate::cli::log;
 use crate::cli::maintenance::{operator, reason};
 
@@ -38,9 +39,9 @@ struct ReasonAndFormat {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("which").args(["incidents", "all"]).required(true))]
 pub struct ApproveArgs {
-    /// Incident IDs, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = parse_incident_id)]
-    incidents: Vec<u64>,
+    /// Incident IDs, as listed by `compute-ha incidents`, or their hosts
+    #[arg(value_name = "ID|HOST", value_parser = IncidentName::parse)]
+    incidents: Vec<IncidentName>,
 
     /// Approve the incidents that need approval now, but no later ones
     #[arg(long)]
@@ -58,9 +59,9 @@ pub struct ApproveArgs {
 /// The arguments of `compute-ha confirm-off` and `compute-ha abandon`.
 #[derive(Debug, clap::Args)]
 pub struct JustifiedArgs {
-    /// Incident ID, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = parse_incident_id)]
-    incident: u64,
+    /// Incident ID, as listed by `compute-ha incidents`, or its host
+    #[arg(value_name = "ID|HOST", value_parser = IncidentName::parse)]
+    incident: IncidentName,
 
     /// Why; recorded in the journal with your user name
     #[arg(long, value_parser = reason)]
@@ -74,9 +75,9 @@ pub struct JustifiedArgs {
 /// The arguments of `compute-ha recover`.
 #[derive(Debug, clap::Args)]
 pub struct RecoverArgs {
-    /// Incident ID, as listed by `compute-ha incidents`
-    #[arg(value_name = "ID", value_parser = parse_incident_id)]
-    incident: u64,
+    /// Incident ID, as listed by `compute-ha incidents`, or its host
+    #[arg(value_name = "ID|HOST", value_parser = IncidentName::parse)]
+    incident: IncidentName,
 
     /// Recover the host even if an evacuation has replaced an instance's disk, or may have. The host then deletes the
     /// original disk
@@ -102,7 +103,7 @@ pub struct ConfirmIdentityArgs {
 }
 
 /// The result of a command.
-struct Outcome {
+pub(super) struct Outcome {
     /// The executed order, or `None` if there was nothing to do.
     order: Option<Order>,
     /// One line for each host concerned.
@@ -112,12 +113,14 @@ struct Outcome {
 /// Runs `compute-ha approve`, which permits the decider to fence the hosts of some incidents.
 pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
-        let until = parse_expiry(&args.until, journal.now().await?)?;
-        let mut incidents = if args.all {
-            incidents_awaiting_approval(journal).await?
-        } else {
-            args.incidents.clone()
-        };
+        let until = parse_expiry(&args.until, journal.now().await?, APPROVAL_HOURS_MAX)?;
+        let mut incidents = Vec::new();
+        if args.all {
+            incidents = incidents_awaiting_approval(journal).await?;
+        }
+        for name in &args.incidents {
+            incidents.push(name.open(journal).await?);
+        }
         incidents.sort_unstable();
         incidents.dedup();
         if incidents.is_empty() {
@@ -137,31 +140,49 @@ pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonErro
 
 /// Runs `compute-ha confirm-off`, with which the operator states that an incident's host is powered off.
 pub fn confirm_off(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonError> {
-    let incident = args.incident;
-    let what = format!("confirming the power-off in incident {incident}");
-    let order = Order::ConfirmOff { incident };
-    run_single_order(config, &what, order, &args.reason, args.format)
+    let what = format!("confirming the power-off in {}", args.incident);
+    let order = |incident| Order::ConfirmOff { incident };
+    run_incident_order(
+        config,
+        &what,
+        &args.incident,
+        order,
+        &args.reason,
+        args.format,
+    )
 }
 
 /// Runs `compute-ha abandon`.
 pub fn abandon(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonError> {
-    let incident = args.incident;
-    let what = format!("abandoning incident {incident}");
-    let order = Order::Abandon { incident };
-    run_single_order(config, &what, order, &args.reason, args.format)
+    let what = format!("abandoning {}", args.incident);
+    let order = |incident| Order::Abandon { incident };
+    run_incident_order(
+        config,
+        &what,
+        &args.incident,
+        order,
+        &args.reason,
+        args.format,
+    )
 }
 
 /// Runs `compute-ha recover`.
 pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonError> {
-    let incident = args.incident;
     let options = &args.options;
-    let what = format!("recovering the host of incident {incident}");
-    let order = Order::Recover {
+    let what = format!("recovering the host of {}", args.incident);
+    let order = |incident| Order::Recover {
         incident,
         accepts_disks: args.accept_disks,
         is_queue_purged: args.queue_purged,
     };
-    run_single_order(config, &what, order, options.reason(), options.format)
+    run_incident_order(
+        config,
+        &what,
+        &args.incident,
+        order,
+        options.reason(),
+        options.format,
+    )
 }
 
 /// Runs `compute-ha confirm-identity`.
@@ -203,15 +224,17 @@ impl ReasonAndFormat {
     }
 }
 
-/// Runs a command that consists of sending one order and printing the answer.
-fn run_single_order(
+/// Runs a command that consists of sending one order about an open incident, and printing the answer.
+fn run_incident_order(
     config: &ConfigArgs,
     what: &str,
-    order: Order,
+    incident: &IncidentName,
+    order: impl FnOnce(u64) -> Order,
     reason: &str,
     format: Format,
 ) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
+        let order = order(incident.open(journal).await?);
         execute_order(settings, journal, reason, order).await
     };
     run_with_journal(config, what, command, |settings, outcome| {
@@ -220,7 +243,7 @@ fn run_single_order(
 }
 
 /// Sends an order to the leader. Any answer other than `Done` is an error.
-async fn execute_order(
+pub(super) async fn execute_order(
     settings: &Settings,
     journal: &Journal,
     reason: &str,
@@ -240,16 +263,16 @@ async fn execute_order(
     }
 }
 
-/// Parses `--until`, which must be in the future and at most `APPROVAL_HOURS_MAX` away.
-fn parse_expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
+/// Parses `--until`, which must be in the future and at most `hours_max` away.
+pub(super) fn parse_expiry(text: &str, now: UtcTime, hours_max: u32) -> Result<UtcTime, Failure> {
     let until = parse_time(text, now, Direction::Future)?;
     let hours = until.seconds_since(now) / 3600.0;
     let shown = format_utc(until);
     if hours <= 0.0 {
         return Err(format!("--until {shown} is not in the future").into());
     }
-    if hours > f64::from(APPROVAL_HOURS_MAX) {
-        return Err(format!("--until {shown} is more than {APPROVAL_HOURS_MAX} hours away").into());
+    if hours > f64::from(hours_max) {
+        return Err(format!("--until {shown} is more than {hours_max} hours away").into());
     }
     Ok(until)
 }
@@ -265,6 +288,16 @@ async fn incidents_awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Fail
     Ok(incidents.iter().map(|incident| incident.id).collect())
 }
 
+/// Logs an executed order. Errors are ignored, because the journal already records the command, which must not appear to
+/// fail because the log is unwritable.
+pub(super) fn log_outcome(settings: &Settings, outcome: &Outcome) {
+    let _ = log(settings, || {
+        for line in outcome.message.lines() {
+            tracing::warn!(user = operator(settings), "{}", sanitize(line));
+        }
+    });
+}
+
 /// Logs an executed order, and prints the outcome.
 fn report_outcome(
     settings: &Settings,
@@ -272,13 +305,7 @@ fn report_outcome(
     format: Format,
 ) -> Result<(), DaemonError> {
     if outcome.order.is_some() {
-        // Ignore logging errors, because the journal already records the command. A command that took effect must not
-        // appear to fail because the log is unwritable.
-        let _ = log(settings, || {
-            for line in outcome.message.lines() {
-                tracing::warn!(user = operator(settings), "{}", sanitize(line));
-            }
-        });
+        log_outcome(settings, outcome);
     }
     format::print_result(format, &to_json(outcome), |options| {
         let mut page = Page::new(options.width);
