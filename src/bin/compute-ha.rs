@@ -66,7 +66,7 @@ enum Command {
         format: Format,
     },
 
-    /// Put a host into maintenance, which turns off its failover, mutes its alerts and keeps it from being reported as
+    /// Put hosts into maintenance, which turns off their failover, mutes their alerts and keeps them from being reported as
     /// dead; end or list maintenance
     Maintenance(maintenance::MaintenanceArgs),
 

@@ -35,6 +35,13 @@ impl Database {
             .collect())
     }
 
+    /// Every host with the tags of its last heartbeat, including `cluster`.
+    pub async fn host_tags(
+        &self,
+    ) -> Result<BTreeMap<String, BTreeMap<String, String>>, StoreError> {
+        with_reader!(self, |session| read_host_tags(session))
+    }
+
     /// The hosts that run a collector and whose agent has authenticated with a host key.
     pub async fn keyed_controllers(&self) -> Result<BTreeSet<String>, StoreError> {
         with_reader!(self, |session| keyed_controllers(session))
@@ -55,6 +62,30 @@ async fn read_host_metadata(
         // Unreadable metadata counts as empty, so that one host cannot fail the query for all.
         let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
         (host, metadata)
+    });
+    Ok(hosts.collect())
+}
+
+async fn read_host_tags(
+    session: &mut DbSession,
+) -> Result<BTreeMap<String, BTreeMap<String, String>>, StoreError> {
+    #[derive(Default, Deserialize)]
+    struct Heartbeat {
+        user_metadata: BTreeMap<String, String>,
+    }
+
+    let text = "SELECT agent.observer, state.cluster, state.metadata FROM ha_observer_stored AS agent \
+         LEFT JOIN ha_state_stored AS state ON state.observer = agent.observer \
+         AND state.meter = 'compute.heartbeat' AND state.resource_id = agent.observer";
+    let rows: Vec<(String, Option<String>, Option<String>)> = session
+        .fetch_all("failed to read the hosts' tags", text, vec![])
+        .await?;
+    let hosts = rows.into_iter().map(|(host, cluster, metadata)| {
+        let heartbeat: Heartbeat =
+            serde_json::from_str(&metadata.unwrap_or_default()).unwrap_or_default();
+        let mut tags = heartbeat.user_metadata;
+        tags.extend(cluster.map(|name| ("cluster".to_owned(), name)));
+        (host, tags)
     });
     Ok(hosts.collect())
 }

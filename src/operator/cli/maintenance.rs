@@ -3,10 +3,14 @@
 //! Maintenance is a period with an end time and a reason, stored in the database. While it lasts, the host's alerts are
 //! muted and the host is not fenced.
 
+use std::collections::BTreeSet;
+
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
 use ha_db::{Database, MaintenanceChange};
+use ha_decider::journal::Journal;
+use ha_decider_core::{Incident, NextCommand, Phase};
 use ha_model::{Direction, Maintenance, UtcTime, parse_time};
 use ha_status::HostDetails;
 use ha_status::i18n::Language::English;
@@ -16,6 +20,7 @@ use ha_support::text::printable;
 use nix::unistd::{User, getuid};
 use serde::Serialize;
 
+use super::host_name::resolve_among;
 use super::{Failure, log, unknown_host, with_database};
 
 /// Maximum length of a reason, in characters. This is the size of the database column that stores it.
@@ -31,11 +36,16 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 
 /// The arguments of `compute-ha maintenance`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("action").args(["until", "end"]).requires("host"))]
+#[command(group = clap::ArgGroup::new("action").args(["until", "end"]).requires("which"))]
+#[command(group = clap::ArgGroup::new("which").args(["hosts", "tag"]).multiple(true).requires("action"))]
 pub struct MaintenanceArgs {
-    /// Host name; without one, lists the hosts in maintenance
-    #[arg(requires = "action")]
-    host: Option<String>,
+    /// Host names; without one or a tag, lists the hosts in maintenance
+    #[arg(value_name = "HOST")]
+    hosts: Vec<String>,
+
+    /// Also all hosts with this tag, such as rack:r1 or cluster:east
+    #[arg(long, value_name = "KEY:VALUE", value_parser = parse_tag)]
+    tag: Option<(String, String)>,
 
     /// When maintenance expires: a duration such as 2h, or a time such as "2026-03-01 06:00" (UTC unless it has an
     /// offset). Replaces an earlier period
@@ -51,7 +61,7 @@ pub struct MaintenanceArgs {
     end: bool,
 
     /// Output format of the list
-    #[arg(long, value_enum, default_value_t = Format::Table, conflicts_with = "host")]
+    #[arg(long, value_enum, default_value_t = Format::Table, conflicts_with = "which")]
     format: Format,
 }
 
@@ -61,6 +71,11 @@ fn validate_time(text: &str) -> Result<String, String> {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once([':', '=']).ok_or("expected KEY:VALUE")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 /// Parses a `--reason` argument: trims it, and checks that it is not empty and fits into the database.
@@ -73,10 +88,80 @@ pub(super) fn reason(text: &str) -> Result<String, String> {
 
 /// Runs the command.
 pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonError> {
-    super::run(config, async |settings| match &args.host {
-        Some(host) => change_maintenance(settings, host, args).await,
-        None => list_maintenance(settings, args.format).await,
+    super::run(config, async |settings| {
+        if args.hosts.is_empty() && args.tag.is_none() {
+            return list_maintenance(settings, args.format).await;
+        }
+        let what = "changing the maintenance";
+        let database = Database::open_read_only(&settings.database.connection);
+        let hosts = with_database(what, database, async |database| {
+            select_hosts(database, args).await
+        })
+        .await?;
+        if args.end {
+            let check = refuse_drained_hosts(settings, &hosts).await;
+            check.map_err(|why| DaemonError::failed(what, why))?;
+        }
+        for host in &hosts {
+            change_maintenance(settings, host, args).await?;
+        }
+        Ok(())
     })
+}
+
+/// Returns the agents' names of all chosen hosts. One wrong name fails the command before anything has changed.
+async fn select_hosts(
+    database: &Database,
+    args: &MaintenanceArgs,
+) -> Result<BTreeSet<String>, Failure> {
+    let tags_by_host = database.host_tags().await?;
+    let mut hosts = BTreeSet::new();
+    for name in &args.hosts {
+        hosts.insert(resolve_among(
+            tags_by_host.keys().map(String::as_str),
+            name,
+            "unknown host",
+        )?);
+    }
+    if let Some((key, value)) = &args.tag {
+        let tagged = tags_by_host
+            .iter()
+            .filter(|(_, tags)| tags.get(key) == Some(value));
+        let tagged: Vec<&String> = tagged.map(|(host, _)| host).collect();
+        if tagged.is_empty() {
+            return Err(format!(
+                "no host has the tag {}:{}",
+                printable(key),
+                printable(value)
+            )
+            .into());
+        }
+        hosts.extend(tagged.into_iter().cloned());
+    }
+    Ok(hosts)
+}
+
+/// Fails if one of the hosts is drained. The decider would start its maintenance again.
+async fn refuse_drained_hosts(
+    settings: &Settings,
+    hosts: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let journal = Journal::new(&settings.database.connection)?;
+    let incidents = journal.open_incidents().await;
+    journal.close().await;
+    let is_drained =
+        |incident: &Incident| incident.phase == Phase::Drained && hosts.contains(&incident.host);
+    match incidents?.into_iter().find(is_drained) {
+        Some(Incident { id, host, .. }) => {
+            let command = NextCommand::EndDrain.line(id, &host);
+            Err(format!(
+                "{} is drained; `{command}` ends its maintenance",
+                printable(&host)
+            )
+            .into())
+        }
+        None => Ok(()),
+    }
 }
 
 /// Starts or ends the maintenance of the host `name`, and logs the change.
