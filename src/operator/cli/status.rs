@@ -9,16 +9,18 @@ use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_decider::journal::{Journal, JournalError, RunningDecider};
-use ha_decider_core::Incident;
+use ha_decider_core::{Incident, Pause};
 use ha_model::Secret;
 use ha_status::FleetView;
-use ha_status::table::{render_problems, render_status};
+use ha_status::table::{render_overview, render_problems, render_status};
 use ha_support::log::Chain;
 use ha_support::printer::{Printer, TableOptions, Tone};
 use ha_support::text::sanitize;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::failover::pause;
+use super::host_name::resolve_among;
 use super::with_database;
 use crate::fleet_status;
 use crate::incident_summary::{FleetWithIncidents, needs_operator_urgently, summarize};
@@ -26,7 +28,15 @@ use crate::incident_summary::{FleetWithIncidents, needs_operator_urgently, summa
 /// The arguments of `compute-ha status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// Show only problems; exit 3 if any is urgent, 0 if none is, and 1 if the status cannot be read
+    /// List only these hosts, with their details
+    #[arg(value_name = "HOST", conflicts_with = "problems")]
+    hosts: Vec<String>,
+
+    /// Show every host's details
+    #[arg(long, conflicts_with = "problems")]
+    details: bool,
+
+    /// Show only problems; exit 3 if any is urgent or failover is paused, 0 otherwise, and 1 if the status cannot be read
     #[arg(long)]
     problems: bool,
 
@@ -58,7 +68,8 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
             || journal_status
                 .open_incidents
                 .iter()
-                .any(needs_operator_urgently);
+                .any(needs_operator_urgently)
+            || journal_status.is_failover_paused();
         if args.problems && is_urgent {
             // This error sets exit code 3, and prints nothing.
             Err(DaemonError::Unwell)
@@ -86,8 +97,34 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     }
 }
 
-/// Reads as much of the fleet's status as the output shows. Only the whole status as JSON lists every instance.
+/// Reads the fleet's status, and leaves only the named hosts in its lists. The problems stay those of the whole fleet.
 async fn fleet_for(connection: &Secret, args: &StatusArgs) -> Result<FleetView, DaemonError> {
+    let mut view = read_for_format(connection, args).await?;
+    if args.hosts.is_empty() {
+        return Ok(view);
+    }
+    let hosts = view.hosts.iter().map(|host| host.host.as_str());
+    let known = hosts.chain(
+        view.observers
+            .iter()
+            .map(|observer| observer.observer.as_str()),
+    );
+    let named: Result<Vec<String>, _> = args
+        .hosts
+        .iter()
+        .map(|name| resolve_among(known.clone(), name, "unknown host"))
+        .collect();
+    let named = named.map_err(|why| DaemonError::failed("reading host status", why))?;
+    view.hosts.retain(|host| named.contains(&host.host));
+    view.observers
+        .retain(|observer| named.contains(&observer.observer));
+    view.instances
+        .retain(|instance| named.contains(&instance.host));
+    Ok(view)
+}
+
+/// Reads as much of the fleet's status as the output shows. Only the whole status as JSON lists every instance.
+async fn read_for_format(connection: &Secret, args: &StatusArgs) -> Result<FleetView, DaemonError> {
     if args.problems || args.format == Format::Table {
         return fleet(connection).await;
     }
@@ -116,6 +153,8 @@ struct JournalStatus {
     open_incidents: Vec<Incident>,
     /// The deciders that are paused because their stop file exists. If the leader is among them, it comes first.
     paused_deciders: Vec<RunningDecider>,
+    /// The pause that `compute-ha pause` has set.
+    pause: Option<Pause>,
 }
 
 impl JournalStatus {
@@ -123,12 +162,18 @@ impl JournalStatus {
     async fn read(connection: &Secret) -> Result<JournalStatus, DaemonError> {
         let read = async {
             let journal = Journal::new(connection)?;
-            let found =
-                async { Ok((journal.open_incidents().await?, journal.deciders().await?)) }.await;
+            let found = async {
+                Ok((
+                    journal.open_incidents().await?,
+                    journal.deciders().await?,
+                    journal.pause().await?,
+                ))
+            }
+            .await;
             journal.close().await;
             found
         };
-        let (mut open_incidents, deciders) = match read.await {
+        let (mut open_incidents, deciders, pause) = match read.await {
             Ok(found) => found,
             Err(JournalError::NotMigrated) => Default::default(),
             Err(error) => return Err(DaemonError::failed("reading the incidents", error)),
@@ -140,7 +185,13 @@ impl JournalStatus {
         Ok(JournalStatus {
             open_incidents,
             paused_deciders: deciders.into_iter().filter(is_paused).collect(),
+            pause,
         })
+    }
+
+    fn is_failover_paused(&self) -> bool {
+        let is_leader_stopped = self.paused_deciders.iter().any(|decider| decider.is_leader);
+        is_leader_stopped || self.pause.is_some()
     }
 
     fn paused_hosts(&self) -> Vec<&str> {
@@ -150,23 +201,29 @@ impl JournalStatus {
             .collect()
     }
 
-    /// Returns a paragraph that warns about paused deciders, or an empty string if there are none.
+    /// Returns a paragraph each that warns of the pause and of stop files, or an empty string if there is neither.
     fn pause_warning(&self, options: &TableOptions) -> String {
-        let Some(first) = self.paused_deciders.first() else {
-            return String::new();
-        };
+        let pause = self
+            .pause
+            .as_ref()
+            .map(|pause| format!("PAUSED: {}", sanitize(&pause.describe())));
+        let mut printer = Printer::new(options);
+        for warning in pause.into_iter().chain(self.stop_file_warning()) {
+            printer.paragraph("", &warning, Some(Tone::Doubtful));
+            printer.line("");
+        }
+        printer.text
+    }
+
+    fn stop_file_warning(&self) -> Option<String> {
         let hosts = sanitize(&self.paused_hosts().join(", "));
-        let warning = if first.is_leader {
+        Some(if self.paused_deciders.first()?.is_leader {
             format!("Failover is PAUSED by the stop file on {hosts}.")
         } else {
             format!(
                 "Failover will pause if the decider on {hosts} takes over, because of its stop file."
             )
-        };
-        let mut printer = Printer::new(options);
-        printer.paragraph("", &warning, Some(Tone::Doubtful));
-        printer.line("");
-        printer.text
+        })
     }
 }
 
@@ -175,13 +232,15 @@ fn is_paused(decider: &RunningDecider) -> bool {
     status.is_some_and(|status| status.is_stopped)
 }
 
-/// The JSON output: the fields of `status`, and the hosts of the paused deciders.
+/// The JSON output: the fields of `status`, the hosts of the deciders with a stop file, and the pause.
 #[derive(Serialize)]
 struct JsonOutput<'a, T> {
     #[serde(flatten)]
     status: T,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     stopped_deciders: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause: Option<Value>,
 }
 
 /// Formats the status, or only the problems with `--problems`, in the requested format.
@@ -193,7 +252,7 @@ fn render_output(
     if args.problems {
         render_only_problems(fleet, journal_status, args.format)
     } else {
-        render_full_status(fleet, journal_status, args.format)
+        render_full_status(fleet, journal_status, args)
     }
 }
 
@@ -210,6 +269,7 @@ fn render_only_problems(
             "incidents": incidents,
         }),
         stopped_deciders: journal_status.paused_hosts(),
+        pause: journal_status.pause.as_ref().map(pause::to_json),
     };
     let render_table = |options: &TableOptions| {
         let problems = render_problems(fleet, incidents, options);
@@ -221,17 +281,23 @@ fn render_only_problems(
 fn render_full_status(
     fleet: &FleetView,
     journal_status: &JournalStatus,
-    output_format: Format,
+    args: &StatusArgs,
 ) -> Result<String, DaemonError> {
     let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
     let json_output = JsonOutput {
         status: FleetWithIncidents { fleet, incidents },
         stopped_deciders: journal_status.paused_hosts(),
+        pause: journal_status.pause.as_ref().map(pause::to_json),
     };
     let render_table = |options: &TableOptions| {
-        journal_status.pause_warning(options) + &render_status(fleet, incidents, options)
+        let table = if args.details || !args.hosts.is_empty() {
+            render_status(fleet, incidents, options)
+        } else {
+            render_overview(fleet, incidents, options)
+        };
+        journal_status.pause_warning(options) + &table
     };
-    format::text(output_format, &json_output, render_table)
+    format::text(args.format, &json_output, render_table)
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.

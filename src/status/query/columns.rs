@@ -16,7 +16,7 @@ pub struct Column {
 
 impl Column {
     /// A column of every output format.
-    const fn new(name: &'static str, heading: &'static str) -> Self {
+    pub const fn new(name: &'static str, heading: &'static str) -> Self {
         Column {
             name,
             heading: Some(heading),
@@ -24,7 +24,7 @@ impl Column {
     }
 
     /// A column that only JSON and CSV have.
-    const fn not_in_tables(name: &'static str) -> Self {
+    pub const fn not_in_tables(name: &'static str) -> Self {
         Column {
             name,
             heading: None,

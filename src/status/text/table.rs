@@ -1,12 +1,14 @@
 //! Renders `compute-ha status`: the problems, then a table of hosts.
 //!
-//! Each host's line is followed by its gateways, pollster failures, instances, external probes and publishers. Nodes
+//! A host's line may be followed by its gateways, pollster failures, instances, external probes and publishers. Nodes
 //! that run external probes are listed last.
 //!
 //! In the views, a field named `words` holds text for the operator, `outside` the results of external probes (pings
 //! from other nodes), and `paths` the publishers by which a host's readings arrive.
 //!
 //! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
 
 use ha_model::Name;
 use ha_model::UnknownReason;
@@ -52,14 +54,38 @@ const INSTANCES_LISTED_MAX: usize = 10;
 /// appear, in the ordinary list of problems below.
 const OPEN_INCIDENTS_MAX: usize = 5;
 
-/// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
-/// `options.width` columns wide.
+/// Renders the open incidents and the problems, followed by the host table with every host's details. Every line ends in
+/// a newline and is at most `options.width` columns wide.
 pub fn render_status(view: &FleetView, open: &[OpenIncident], options: &TableOptions) -> String {
+    render_with_table(view, open, options, |_| true)
+}
+
+/// Like [`render_status`], with details only for the hosts that have a problem, an incident or a notice.
+pub fn render_overview(view: &FleetView, open: &[OpenIncident], options: &TableOptions) -> String {
+    let with_problems = view
+        .problems
+        .iter()
+        .filter_map(|problem| problem.host.as_deref());
+    let with_incidents = open.iter().map(|incident| incident.host.as_str());
+    let troubled: BTreeSet<&str> = with_problems.chain(with_incidents).collect();
+    render_with_table(view, open, options, |host| {
+        let details = view.host_details.get(host);
+        troubled.contains(host)
+            || details.is_some_and(|details| !details.notices(English).is_empty())
+    })
+}
+
+fn render_with_table(
+    view: &FleetView,
+    open: &[OpenIncident],
+    options: &TableOptions,
+    has_details: impl Fn(&str) -> bool,
+) -> String {
     let mut printer = Printer::new(options);
     print_problems(&mut printer, view, open);
     if !is_empty(view) {
         printer.line("");
-        Table::new(&mut printer, view).print(view);
+        Table::new(&mut printer, view).print(view, has_details);
     }
     printer.text
 }
@@ -104,7 +130,7 @@ fn print_problems(printer: &mut Printer, view: &FleetView, open: &[OpenIncident]
         let sentences = ["fleet-empty", "fleet-empty-advice"].map(|key| English.text(key));
         printer.paragraph("", &sentences.join(". "), None);
     } else {
-        printer.line(&format_caption(view));
+        printer.line(&format_caption(view, open));
     }
 }
 
@@ -154,27 +180,36 @@ impl<'p> Table<'p> {
         }
     }
 
-    fn print(&mut self, view: &FleetView) {
+    fn print(&mut self, view: &FleetView, has_details: impl Fn(&str) -> bool) {
         let host = pad_right("HOST", self.host_width);
         let heading = format!("{host}  STORAGE    FOR      LAST SEEN    CLUSTER");
         self.printer.line(&heading);
         for host in &view.hosts {
             self.print_host(host);
+            if has_details(&host.host) || host.storage.verdict != StorageState::Reachable {
+                self.print_details(host);
+            }
         }
         if !view.observers.is_empty() {
             self.printer.line("");
         }
         for observer in &view.observers {
             self.print_observer(observer);
+            if has_details(&observer.observer) {
+                self.print_observer_details(observer);
+            }
         }
     }
 
-    /// Prints a host's line, followed by the indented lines with its details.
     fn print_host(&mut self, host: &HostView) {
         self.print_name_if_too_long("", &host.host, self.host_width);
         let name = name_cell(&host.host, self.host_width);
         let cells = self.format_host_cells(host);
         self.printer.line(&format!("{name}{cells}"));
+    }
+
+    /// Prints the indented lines below a host's line.
+    fn print_details(&mut self, host: &HostView) {
         self.print_notices(&host.host);
         // Explain why the storage state is unknown, unless its pollster has failed: that is listed further down.
         if let Some(words) = &host.storage.words
@@ -217,6 +252,9 @@ impl<'p> Table<'p> {
         let tone = observer.stale.then_some(Tone::Doubtful);
         let words = format!("{} {}", observer.observer, summarize_observer(observer));
         self.printer.paragraph("observer ", &words, tone);
+    }
+
+    fn print_observer_details(&mut self, observer: &ObserverView) {
         // For an observer that is also a host, the host's entry already shows these lines.
         if !observer.is_host {
             self.print_notices(&observer.observer);
@@ -453,10 +491,11 @@ fn name_cell(name: &str, width: usize) -> String {
 }
 
 /// Returns the caption, such as `5 hosts at 2026-03-01 03:00:00 UTC`.
-fn format_caption(view: &FleetView) -> String {
+fn format_caption(view: &FleetView, open: &[OpenIncident]) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
-    let suffix = if view.problems.is_empty() {
+    let is_any_urgent = open.iter().any(|incident| incident.urgent);
+    let suffix = if view.problems.is_empty() && !is_any_urgent {
         ": no problems"
     } else {
         ""
