@@ -2,15 +2,18 @@
 //!
 //! Functions named `check_*` query the database, and those named `judge_*` only turn values into findings.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use ha_app::keys;
 use ha_config::{HistorySettings, RETENTION_CALM};
 use ha_db::{Database, StoreError};
+use ha_decider::journal::Journal;
 use ha_doctor::fleet::diagnose;
 use ha_doctor::runner::Findings;
 use ha_doctor::{Code, Finding, FleetContext, skew};
 use ha_status::FleetView;
+use ha_status::open_incidents::unexplained;
 use ha_support::clock;
 use ha_support::log::Chain;
 use ha_support::text::{age, counted};
@@ -148,6 +151,28 @@ fn judge_retention(history: HistorySettings, is_taken_over: bool) -> Finding {
     }
 }
 
+/// Returns the status without the problems of the hosts that the decider has fenced. The check of the incidents reports
+/// those hosts, and any failure to read them.
+async fn without_symptoms_of_fences<'a>(
+    controller: &Controller,
+    status: &'a FleetView,
+) -> Cow<'a, FleetView> {
+    let mut incidents = Vec::new();
+    if !status.problems.is_empty()
+        && let Ok(journal) = Journal::new(&controller.settings.database.connection)
+    {
+        incidents = journal.open_incidents().await.unwrap_or_default();
+        journal.close().await;
+    }
+    incidents.retain(|incident| incident.fence.is_some());
+    let mut status = Cow::Borrowed(status);
+    if !incidents.is_empty() {
+        let fenced = incidents.iter().map(|incident| incident.host.as_str());
+        status.to_mut().problems = unexplained(&status.problems, fenced);
+    }
+    status
+}
+
 /// Runs the fleet checks on the status in the database.
 async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Finding> {
     let trust = &controller.settings.collector.trust;
@@ -159,11 +184,12 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Findin
         (Err(error), _) => return unchecked(error),
         (_, Err(error)) => return unchecked(&error),
     };
+    let status = without_symptoms_of_fences(controller, status).await;
     let keys_file = trust.host_keys_file.as_deref();
     // The key checks report a file that cannot be read.
     let key_ring = keys_file.and_then(|path| keys::ring(path).ok());
     let mut findings = diagnose(
-        status,
+        &status,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
@@ -172,7 +198,7 @@ async fn check_fleet(controller: &Controller, database: &Database) -> Vec<Findin
             has_auto: controller.settings.decider.has_auto(),
         },
     );
-    findings.extend(judge_maintenance(status));
+    findings.extend(judge_maintenance(&status));
     findings
 }
 
