@@ -18,9 +18,9 @@ const PLAYBOOK: &str = concat!(
 );
 const HOSTS: [&str; 5] = ["ctl-1", "ctl-2", "node-1", "node-2", "node-3"];
 
-/// The list of BMCs names no host.
-const BMCS: &str = "address,username,password,cipher\n\
-    203.0.113.23,fencer,fencer,3\n203.0.113.21,fencer,fencer,3\n203.0.113.22,fencer,fencer,3\n";
+/// The list of BMCs names no host and no cipher suite.
+const BMCS: &str = "address,username,password\n\
+    203.0.113.23,fencer,fencer\n203.0.113.21,fencer,fencer\n203.0.113.22,fencer,fencer\n";
 
 /// Both controllers, on the management and the storage network.
 const COLLECTORS: &str = "collectors = 192.0.2.11, 192.0.2.12, 198.51.100.11, 198.51.100.12\n";

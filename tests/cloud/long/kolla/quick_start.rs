@@ -1,5 +1,7 @@
 //! Follows docs/guide/get-protected.md on a cloud without any of the product.
 
+use ha_model::{Direction, parse_time};
+use ha_support::clock;
 use serde_json::json;
 
 use super::*;
@@ -44,6 +46,32 @@ pub(super) fn protected_cloud() -> (Lab, String) {
     }
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     (lab, web)
+}
+
+#[test]
+fn a_power_loss_is_fenced_within_six_seconds_after_the_quick_start() {
+    let (lab, _) = protected_cloud();
+    lab.run(&["fault", "power-loss", "node-1"]);
+    wait_for_incident(&lab, "node-1", "evacuated");
+    let fenced_at = query(&lab, "incidents node-1")["incident"]["fenced_at"].take();
+    let fenced_at = parse_time(fenced_at.as_str().unwrap(), clock::utc(), Direction::Past).unwrap();
+    let fenced_at = fenced_at.unix_micros() as f64 / 1e6;
+    let delay = fenced_at
+        - lab
+            .event_time("power-loss", "node-1")
+            .unwrap()
+            .as_secs_f64();
+    println!("fenced after {delay:.1} s");
+    // A fenced host fails neither `doctor` nor, therefore, the playbook.
+    deploy(
+        &lab,
+        "--limit control -e enable_grafana=yes -e enable_prometheus=yes",
+    );
+    assert!(
+        lab.kolla("config/grafana/dashboards/ceilometer-ha.json")
+            .exists()
+    );
+    assert!(delay <= 6.0, "{delay}");
 }
 
 /// This fence closes the gate `mass_failure` while its host is down, so it needs a cloud of its own.
@@ -94,11 +122,7 @@ fn a_host_that_dies_during_a_live_migration_needs_no_command() {
 #[test]
 fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let (lab, web) = prepare();
-    assert_refused(
-        &lab,
-        "-e enable_masakari=yes -e api_interface=eth7",
-        &["Masakari is enabled", "have no address: eth7"],
-    );
+    assert_refused(&lab, "-e api_interface=eth7", &["have no address: eth7"]);
     assert_refused(
         &lab,
         "-e ceilometer_ha_ceph_fence=true",

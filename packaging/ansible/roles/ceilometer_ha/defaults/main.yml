@@ -93,6 +93,14 @@ ceilometer_ha_further_interfaces: auto
 ceilometer_ha_prometheus_directory: >-
   {{ ceilometer_ha_kolla_config ~ '/prometheus' if ceilometer_ha_is_kolla and enable_prometheus | default(false) | bool else '' }}
 
+# Where your operators' browsers find the manual's directory `docs`. Each alert's `runbook` begins with this.
+ceilometer_ha_manual_url: file:///usr/share/doc/ceilometer-ha-common/docs
+
+# Directory on the control node that receives the Grafana dashboard.
+ceilometer_ha_grafana_directory: >-
+  {{ ceilometer_ha_kolla_config ~ '/grafana/dashboards'
+     if ceilometer_ha_is_kolla and enable_grafana | default(false) | bool and ceilometer_ha_prometheus_directory | length > 0 else '' }}
+
 # Programs to install on a host. Each has a package and a systemd unit of the same name.
 ceilometer_ha_programs: >-
   {{ ['ceilometer-collector-ha', 'compute-ha', 'compute-ha-decider'] if inventory_hostname in ceilometer_ha_controllers

@@ -18,8 +18,6 @@
         otherwise: ceilometer_ha_nova_transport_urls must be a list
       - holds: "{{ files | length == 1 }}"
         otherwise: "{{ ceilometer_ha_packages }} must hold the packages of one version; run `make release`"
-      - holds: "{{ not (ceilometer_ha_may_act and enable_masakari | default(false) | bool) }}"
-        otherwise: Masakari is enabled, and a second evacuation damages an instance; disable it, or stay in observe mode
       - holds: "{{ ceilometer_ha_admin_file is file or 'clouds.yaml' in ceilometer_ha_given_files or 'decider/clouds.yaml' in ceilometer_ha_fleet.newest
           or not (ceilometer_ha_has_decider and (ceilometer_ha_is_kolla or ceilometer_ha_may_act) or ceilometer_ha_clusters_from | length > 0) }}"
         otherwise: "{{ ceilometer_ha_admin_file }} does not exist; under kolla-ansible, `post-deploy` writes it"

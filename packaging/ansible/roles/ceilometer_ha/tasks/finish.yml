@@ -6,6 +6,10 @@
       ansible.builtin.include_tasks: prometheus.yml
       when: ceilometer_ha_prometheus_directory | length > 0
 
+    - name: Update Grafana's dashboard on the control node
+      ansible.builtin.include_tasks: grafana.yml
+      when: ceilometer_ha_grafana_directory | length > 0
+
     - name: Update the deciders' broker account
       ansible.builtin.include_tasks: broker.yml
       when: ceilometer_ha_uninstalls or ceilometer_ha_state == 'present' and ceilometer_ha_deciders | length > 0

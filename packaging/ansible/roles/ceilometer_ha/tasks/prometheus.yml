@@ -24,7 +24,8 @@
 
         - name: Write the alert rules
           ansible.builtin.copy:
-            src: alerts.rules
+            content: "{{ lookup('ansible.builtin.file', 'alerts.rules', rstrip=false)
+              | replace(\"runbook: 'docs/\", \"runbook: '\" ~ ceilometer_ha_manual_url.rstrip('/') ~ '/') }}"
             dest: "{{ rules }}"
             mode: "0644"
 

@@ -10,11 +10,20 @@
       ignore_errors: "{{ ceilometer_ha_force | bool }}"
       when: ceilometer_ha_may_act
 
+    # A daemon that has just been restarted may need a few seconds.
     - name: Run doctor
       ansible.builtin.command: compute-ha doctor --format json
       register: ceilometer_ha_doctor
       changed_when: false
-      failed_when: ceilometer_ha_doctor.stdout | length == 0
+      until: ceilometer_ha_doctor.rc == 0
+      retries: 3
+      delay: 5
+      ignore_errors: true
+
+    - name: Fail if doctor could not run
+      ansible.builtin.fail:
+        msg: "{{ ceilometer_ha_doctor.stderr }}"
+      when: ceilometer_ha_doctor.stdout | length == 0
 
     - name: Show doctor's warnings and failures
       ansible.builtin.debug:
@@ -50,3 +59,8 @@
       {{ 'No host of the broker was reachable, so this run could not check the account.' if ceilometer_ha_brokers
          else 'Create one as docs/guide/get-protected.md describes, and set ceilometer_ha_nova_transport_urls.' }}
   when: not ceilometer_ha_has_broker | bool and not ceilometer_ha_has_own_broker_file | bool
+
+- name: Fail if one of doctor's checks has failed
+  ansible.builtin.fail:
+    msg: "`compute-ha doctor` fails, as shown above. Remove the causes, and run the playbook again."
+  when: ceilometer_ha_doctor.rc != 0 and not ceilometer_ha_force | bool
