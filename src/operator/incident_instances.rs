@@ -74,8 +74,18 @@ impl InstanceAccount<'_> {
                 InstanceState::Deleted.as_str()
             }
             Some(instance) => instance.state.as_str(),
+            None if self.has_resumed_elsewhere() => InstanceState::Moved.as_str(),
             None => STAYED,
         }
+    }
+
+    /// Whether its guest ran again on another host, as after an evacuation by someone else.
+    fn has_resumed_elsewhere(&self) -> bool {
+        let host = self
+            .outages
+            .last()
+            .and_then(|outage| outage.resumed_on.as_ref());
+        host.is_some_and(|host| *host != self.incident.host)
     }
 
     /// Why the instance is in its state. For a guest that ran again, that is left out: it would say where the guest runs,

@@ -202,12 +202,14 @@ on_each_engine! {
         let residents = [("opted-out", true), ("off", false), ("unharmed", true)];
         incident.residents = Some(residents.map(|(id, is_running)| (id.to_owned(), Resident { name: id.to_owned(), is_running })).into());
         let deleted = Outage { state: OutageState::Deleted, resumed_on: None, ..ended("deleted", "shop", -500, -470) };
-        store(&fleet.scratch, vec![Write::Incident(incident.into())], &[deleted, ended("opted-out", "shop", -500, -399)]).await;
+        let taken = Outage { resumed_on: Some("steady-2".to_owned()), ..ended("taken", "shop", -500, -410) };
+        store(&fleet.scratch, vec![Write::Incident(incident.into())], &[deleted, taken, ended("opted-out", "shop", -500, -399)]).await;
 
         let expected = json!({
             "deleted": ["deleted", "deleted", 30.0],
             "off": ["stayed", "not_running", null],
             "opted-out": ["opted_out", "ran_again", 101.0],
+            "taken": ["moved", "ran_again", 90.0],
             "unharmed": ["stayed", "kept_running", null],
             "vanished": ["planned", "gone", null],
         });

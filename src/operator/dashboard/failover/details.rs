@@ -90,7 +90,8 @@ pub(super) struct AffectedInstance {
     pub(super) name: String,
     /// Before the evacuation: `evacuable`, `excluded`, or `reported` if only the host's agent lists it. From then on:
     /// `planned`, `requested`, `moving`, `moved`, `recovered`, `no_capacity`, `refused`, `unanswered`, `failed`,
-    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`. It is `stayed` if no evacuation was planned.
+    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`. If no evacuation was planned, it is `stayed`, or
+    /// `moved` if the guest ran again elsewhere.
     pub(super) state: &'static str,
     /// When the instance entered its state; null before the evacuation.
     #[serde(serialize_with = "as_text")]
