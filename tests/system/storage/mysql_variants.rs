@@ -194,8 +194,12 @@ async fn assert_samples_are_not_scanned(server: &Server) {
 
     let before = rows_read(server);
     let everything: Filter = "".parse().unwrap();
-    let meters = db.meters(&everything, &mut Resources::default()).await;
-    assert_eq!(meters.unwrap().unwrap().len(), 300);
+    let mut position = Resources::default();
+    let mut meters = Vec::new();
+    while let Some(page) = db.meters(&everything, &mut position).await.unwrap() {
+        meters.extend(page);
+    }
+    assert_eq!(meters.len(), 300);
     let listing = rows_read(server) - before;
 
     let before = rows_read(server);
