@@ -94,7 +94,11 @@ def reader_at_work(page):
     step(copied)
     expect(page.locator("#journal")).to_contain_text(re.compile("confirmed", re.I))
 
-    page.locator("h1").select_text()
+    # The heading ends with the incident's state, which the approval changes.
+    page.locator("h1").evaluate("""heading => {
+        const title = heading.firstChild;
+        getSelection().setBaseAndExtent(title, 0, title, title.length);
+    }""")
     selected = page.evaluate("getSelection().toString()")
     table = page.locator("#gates .table")
     scrolled = table.evaluate("table => { table.scrollLeft = 30; return table.scrollLeft }")
