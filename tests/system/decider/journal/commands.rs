@@ -226,7 +226,7 @@ async fn bad_input_is_refused_before_anything_is_queued() {
     for (line, code, why) in [
         ("approve", 2, "required"),
         ("approve 1 --all", 2, "cannot be used with"),
-        ("approve node-1", 2, "expected an incident ID"),
+        ("approve node-1", 1, "the host has no open incident"),
         ("approve 1 --until 90", 2, "needs a unit"),
         ("approve 1 --until -1h", 1, "not in the future"),
         ("approve 1 --until 25h", 1, "more than 24 hours"),
