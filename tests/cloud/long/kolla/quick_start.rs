@@ -50,8 +50,12 @@ pub(super) fn protected_cloud() -> (Lab, String) {
 
 #[test]
 fn a_power_loss_is_fenced_within_six_seconds_after_the_quick_start() {
-    let (lab, _) = protected_cloud();
+    let (lab, web) = protected_cloud();
     lab.run(&["fault", "power-loss", "node-1"]);
+    // Polling through SSH would take the CPU from the fence agent.
+    wait_for("the evacuation", || {
+        lab.event_time("evacuate", &web).ok_or(String::new())
+    });
     wait_for_incident(&lab, "node-1", "evacuated");
     let fenced_at = query(&lab, "incidents node-1")["incident"]["fenced_at"].take();
     let fenced_at = parse_time(fenced_at.as_str().unwrap(), clock::utc(), Direction::Past).unwrap();
