@@ -224,17 +224,10 @@ async fn resume_and_recover(scratch: &Scratch, release: &str) {
         ["enabled", "up"],
         "{release}"
     );
+    // The other fields follow the readings and outages, which are newer than the stored incident.
     let evacuations = |incident: &Json| {
         let instances = incident["instances"].as_array().unwrap().iter();
-        let fields = [
-            "id",
-            "name",
-            "project",
-            "state",
-            "since",
-            "destination",
-            "detail",
-        ];
+        let fields = ["id", "name", "state", "since", "destination"];
         instances
             .map(|instance| fields.map(|field| instance[field].clone()))
             .collect::<Vec<_>>()
