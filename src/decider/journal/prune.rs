@@ -25,9 +25,8 @@ impl Journal {
     /// lease that it acquired with `token`.
     pub async fn prune(&self, token: u64, age: Duration) -> Result<u64, JournalError> {
         transaction!(self, |session| {
-            let lease = self.hold(session, token).await?;
-            // The lease has just been renewed, so this is the current time by the database's clock.
-            let now_micros = lease.renewed_at;
+            self.hold(session, token).await?;
+            let now_micros = session.now().await?;
             let cutoff_micros = now_micros.saturating_sub(micros(age));
             let history_rows = delete_history(session, cutoff_micros).await?;
             let leftover_rows = delete_leftovers(session, now_micros).await?;
