@@ -3,7 +3,6 @@
 //!
 //! `CEILOMETER_HA_PROGRAMS` selects the daemons of another release. The simulated hosts are always this one's.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 use std::thread::sleep;
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::Run;
+use crate::binary_log;
 use crate::controllers::{COLLECTOR, command, with_cores};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::mariadb::Server;
@@ -36,7 +36,8 @@ const SERVER: [&str; 5] = [
 const NOT_UP: &str =
     "SELECT count(*) FROM ha_present WHERE meter = 'storage_connectivity' AND verdict <> 'up'";
 
-pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
+/// `format` is that of the hosts' datagrams.
+pub(super) fn measure(fleet: Run, format: &str, is_lossy: bool, has_outage: bool) {
     isolate_network(is_lossy);
     let sites = Vec::from_iter((0..CONTROLLERS).map(|_| Loopback::new()));
     let directory = sites[0].path("database");
@@ -79,7 +80,7 @@ pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
     let paths = (0..CONTROLLERS).flat_map(|number| {
         [1, 2].map(|network| {
             format!(
-                "--publisher=udp://127.{network}.0.1:{}?format=compact",
+                "--publisher=udp://127.{network}.0.1:{}?format={format}",
                 FIRST_PORT + number
             )
         })
@@ -121,7 +122,7 @@ pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
     );
     // Listing a larger log would take gigabytes of memory.
     if bytes * host_seconds < 5e8 {
-        print_tables(&server, &first, host_seconds);
+        binary_log::print_profile(&server, &first, began.elapsed());
     }
     println!(
         "  cores: server {:.3}, collectors {:.3}, deciders {:.3}, simulation {:.2}",
@@ -209,40 +210,4 @@ fn counters(server: &Server) -> [f64; 4] {
         "Binlog_bytes_written",
     ]
     .map(status)
-}
-
-/// Prints the share of each table in the binary log file that `SHOW MASTER STATUS` has named.
-fn print_tables(server: &Server, status: &str, host_seconds: f64) {
-    let file = status.split('\t').next().unwrap();
-    let (mut bytes, mut table, mut unassigned) = (BTreeMap::<String, u64>::new(), String::new(), 0);
-    for event in server.sql(&format!("SHOW BINLOG EVENTS IN '{file}'")) {
-        let [_, start, kind, _, end, info] = Vec::from_iter(event.splitn(6, '\t'))[..] else {
-            continue;
-        };
-        // A statement's text comes before the name of its table.
-        unassigned += end.parse::<u64>().unwrap() - start.parse::<u64>().unwrap();
-        match kind {
-            "Annotate_rows" => continue,
-            "Table_map" => info
-                .rsplit('.')
-                .next()
-                .unwrap()
-                .trim_end_matches(')')
-                .clone_into(&mut table),
-            "Gtid" | "Xid" => "commits".clone_into(&mut table),
-            _ => {}
-        }
-        *bytes.entry(table.clone()).or_default() += std::mem::take(&mut unassigned);
-    }
-    let mut shares = Vec::from_iter(
-        bytes
-            .into_iter()
-            .map(|(table, bytes)| (bytes as f64 / host_seconds, table)),
-    );
-    shares.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let shares = shares
-        .iter()
-        .filter(|it| it.0 >= 0.5)
-        .map(|(bytes, table)| format!("{table} {bytes:.0}"));
-    println!("  bytes by table: {}", Vec::from_iter(shares).join(", "));
 }
