@@ -63,6 +63,10 @@ impl SharedRound {
         state.paths = Arc::clone(&self.paths);
         state.run.order = order;
         state.run.received_at = self.received_at;
+        // The first poll of each period becomes a sample, so this poll's period has one.
+        if let Some(sample) = &mut state.in_history {
+            sample.at = sample.at.max(self.observed_at);
+        }
         if let Some(new_volume) = self.volumes.get(&position.offset) {
             // A measurement that changed has held its value only since this poll.
             state.run.volume = *new_volume;

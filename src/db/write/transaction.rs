@@ -102,9 +102,9 @@ impl Transaction {
         count_held_back(&deduplicated.new, report);
 
         // Apply the repeats that only registrations have recorded, and compute the new states from the result.
-        let caught_up = self.catch_up_states(&deduplicated, &registered).await?;
+        self.catch_up_states(&deduplicated, &registered).await?;
         let changes = self
-            .plan_state_changes(&deduplicated, caught_up, RepeatDetection::On, report)
+            .plan_state_changes(&deduplicated, RepeatDetection::On, report)
             .await?;
 
         // Write history, current state and the deduplication records.
@@ -247,11 +247,11 @@ impl Transaction {
         // Turn downsampling off. It would note a reading as the history sample of its period, but no history is written
         // here.
         self.downsampling = Downsampling::default();
-        let caught_up = self.catch_up_states(&deduplicated, &registered).await?;
+        self.catch_up_states(&deduplicated, &registered).await?;
         // Do not treat an instance poll as a repeat of the stored one, because these readings may be only part of it.
         // The rest may already be stored, or may arrive later from a backlog.
         let changes = self
-            .plan_state_changes(&deduplicated, caught_up, RepeatDetection::Off, &mut report)
+            .plan_state_changes(&deduplicated, RepeatDetection::Off, &mut report)
             .await?;
         self.put_current_state(&deduplicated, changes, &windows, &mut report)
             .await?;

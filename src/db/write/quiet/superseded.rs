@@ -93,18 +93,17 @@ impl Transaction {
 
     /// Advances each cached state that the batch will update to its last unwritten repeat, and closes the registrations
     /// that cover the state's stored reading. The collectors that made those registrations then look for a new stored
-    /// frame to register against. Returns the states whose cached copy is now newer than their row.
-    pub(crate) async fn catch_up_states<'a>(
+    /// frame to register against.
+    pub(crate) async fn catch_up_states(
         &mut self,
-        deduplicated: &Deduplicated<'a>,
+        deduplicated: &Deduplicated<'_>,
         registered: &RegisteredHosts,
-    ) -> Result<HashSet<StateKey<'a>>, StoreError> {
+    ) -> Result<(), StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
         self.load_states(reporters_of(&new)).await?;
 
         let mut to_close: Vec<&StoredRegistration> = Vec::new();
         let mut visited = HashSet::default();
-        let mut caught_up = HashSet::default();
         for RegisteredRow { row, reading, host } in &new {
             let key = StateKey::of(row, reading);
             let Some(state) = self.state_before(key, reading) else {
@@ -119,7 +118,6 @@ impl Transaction {
             if let Some(repeated) = self.known_repeats(stored_order, reading, host) {
                 let state = repeated.apply(state.clone(), reading);
                 self.cache.set_state(key, state);
-                caught_up.insert(key);
             }
         }
 
@@ -146,8 +144,7 @@ impl Transaction {
             (&key.reporter, key.epoch, key.first_seq, key.watermark)
         });
         to_close.dedup_by_key(|row| &row.key);
-        self.close_registrations(&to_close).await?;
-        Ok(caught_up)
+        self.close_registrations(&to_close).await
     }
 
     /// Until when and how often a stored reading was repeated, as far as is known when the reading `next` is stored.

@@ -12,7 +12,6 @@ pub(crate) mod state_rows;
 
 use std::collections::BTreeMap;
 
-use foldhash::HashSet;
 use ha_model::{UtcTime, meters};
 
 use self::state_rows::{
@@ -142,9 +141,6 @@ pub(crate) struct StateChanges<'r, 'a> {
     /// The hosts, sorted by name, whose instance poll equals the stored one. Such a poll is recorded only in the host's
     /// `instance.round` row.
     repeating_hosts: Vec<&'a str>,
-    /// The states that were brought up to date in the cache with repeats that had only been kept in memory. History
-    /// samples may have been stored for those repeats, which the states' rows do not record yet.
-    caught_up: HashSet<StateKey<'a>>,
 }
 
 impl Transaction {
@@ -203,12 +199,11 @@ impl Transaction {
 
     /// Computes a batch's effect on current state, and selects the readings for history.
     ///
-    /// `caught_up` has the states whose cached copy is newer than their row. With repeat detection, an instance poll
+    /// With repeat detection, an instance poll
     /// that equals the stored one is written right here as a repeat, without touching the instances' rows.
     pub(crate) async fn plan_state_changes<'r, 'a>(
         &mut self,
         deduplicated: &'r Deduplicated<'a>,
-        caught_up: HashSet<StateKey<'a>>,
         repeat_detection: RepeatDetection,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
@@ -229,7 +224,6 @@ impl Transaction {
             by_state: Vec::with_capacity(by_state.len()),
             history,
             repeating_hosts: polls.repeated,
-            caught_up,
         };
         // The history budget may be too small for all states, and those that come first use it up. Start at a position
         // derived from the current time in milliseconds, so that the same states do not always miss out.
@@ -294,10 +288,9 @@ impl Transaction {
             let mut state = change.state;
             match placement {
                 Some(StoredIn::SharedRow(updated)) => {
-                    // The round represents the state, so its own row needs at most a new history sample.
+                    // The round's time stands for that of later samples; see `SharedRound::apply_to`.
                     let cached_sample = self.cache.state(key).and_then(|cached| cached.in_history);
-                    let has_new_sample = cached_sample != updated.in_history;
-                    if has_new_sample || changes.caught_up.contains(&key) {
+                    if cached_sample.is_none() && updated.in_history.is_some() {
                         sample_rows.push(sample_row(key, &updated));
                     }
                     self.cache.set_state(key, updated);
