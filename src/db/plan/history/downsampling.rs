@@ -21,6 +21,9 @@ use crate::plan::rows::AgentReading;
 /// history at once would keep the database busy for seconds.
 const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
 
+/// The hosts' periods begin at multiples of this. Samples that are due together share a transaction.
+const SPREAD_STEP_MICROS: u64 = 5_000_000;
+
 /// The interval between history samples of an instance whose state does not change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 
@@ -228,7 +231,8 @@ pub(crate) fn period_number(reporter: &str, at: i64, period: i64) -> i64 {
 fn period_offset(reporter: &str) -> i64 {
     let mut hasher = DefaultHasher::new();
     reporter.hash(&mut hasher);
-    (hasher.finish() % SPREAD_MICROS).cast_signed()
+    let offset = hasher.finish() % SPREAD_MICROS;
+    (offset - offset % SPREAD_STEP_MICROS).cast_signed()
 }
 
 /// Whether a reading is the first of its period, judging by its timestamp. With irregular polls, a period may have no
