@@ -27,10 +27,10 @@ pub use self::engine::Engine;
 use self::mysql::{MysqlServers, MysqlSession};
 use self::sqlite::SqliteSession;
 pub(crate) use self::statements::UpdateClauses;
-pub use self::statements::{OnConflict, SqlColumn, SqlTable, table};
 use self::statements::{
-    Padding, REPEAT_ROW, ROWS_PER_STATEMENT, insert, lookup, statements, update,
+    Dialect, Padding, REPEAT_ROW, ROWS_PER_STATEMENT, insert, lookup, statements, update, writes,
 };
+pub use self::statements::{OnConflict, SqlColumn, SqlTable, table};
 pub(crate) use self::value::intact;
 use self::value::{EngineRow, arguments};
 pub use self::value::{FromRow, SqlRow, SqlValue, values};
@@ -142,6 +142,14 @@ impl DbSession {
         match self {
             DbSession::Sqlite(_) => Engine::Sqlite,
             DbSession::Mysql(_) => Engine::Mysql,
+        }
+    }
+
+    fn dialect(&self) -> Dialect {
+        match self {
+            DbSession::Sqlite(_) => Dialect::Sqlite,
+            DbSession::Mysql(session) if session.is_mariadb => Dialect::Mariadb,
+            DbSession::Mysql(_) => Dialect::Mysql,
         }
     }
 
@@ -312,18 +320,18 @@ impl DbSession {
         R: IntoIterator<Item = Vec<SqlColumn>>,
         R::IntoIter: Send + 's,
     {
-        let engine = self.engine();
-        let build_sql = move |row: &[SqlColumn], count| insert(engine, table, row, count);
+        let dialect = self.dialect();
+        let build_sql = move |row: &[SqlColumn], count| insert(dialect, table, row, count);
         let mut rows = rows.into_iter();
         // Returns no statements once all rows are used up.
         let mut build_next = move || {
             let chunk = rows.by_ref().take(ROWS_PER_STATEMENT).collect();
-            statements(chunk, ROWS_PER_STATEMENT, table.padding(), build_sql)
+            writes(dialect, chunk, table.padding(), build_sql)
         };
         async move {
             let mut current = build_next();
             while !current.is_empty() {
-                let run_current = self.run_statements(table.operation, current);
+                let run_current = self.run_statements(table, current);
                 // `join` polls in order, so the next statements are built once the first one waits for the engine.
                 let (result, next) = join(run_current, async { build_next() }).await;
                 result?;
@@ -336,11 +344,18 @@ impl DbSession {
     /// Runs statements in order, each with its parameters, and stops at the first error.
     async fn run_statements(
         &mut self,
-        operation: &'static str,
+        table: &SqlTable,
         statements: Vec<(String, Vec<SqlValue>)>,
     ) -> Result<(), StoreError> {
         for (text, values) in statements {
-            self.run(operation, AssertSqlSafe(text), values).await?;
+            let result = match self {
+                DbSession::Sqlite(session) => session
+                    .run(AssertSqlSafe(text).into_sql_str(), values)
+                    .await
+                    .map(drop),
+                DbSession::Mysql(session) => session.write_rows(table, text, values).await,
+            };
+            result.map_err(during(table.operation))?;
         }
         Ok(())
     }
@@ -447,10 +462,10 @@ impl DbSession {
         clauses: UpdateClauses<'_>,
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
-        let engine = self.engine();
-        let build_sql = |key: &[SqlColumn], count| update(engine, table, clauses, key, count);
-        let updates = statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, build_sql);
-        self.run_statements(table.operation, updates).await
+        let dialect = self.dialect();
+        let build_sql = |key: &[SqlColumn], count| update(dialect, table, clauses, key, count);
+        let updates = writes(dialect, keys, REPEAT_ROW, build_sql);
+        self.run_statements(table, updates).await
     }
 
     /// Runs a query in which `(*)` stands for a list of names. The `leading` values are bound before them.

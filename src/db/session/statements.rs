@@ -2,13 +2,22 @@
 //!
 //! Each row count needs its own SQL text, which the engine must prepare. Only powers of two are therefore used. For
 //! example, 70 rows become statements of 64, 4 and 2 rows. 60 rows are instead *padded* to one statement of 64, with
-//! filler rows that do not affect the result.
+//! filler rows that do not affect the result. Writes to MariaDB are the exception; see [`through_variables`].
 //!
 //! Pure: no I/O and no clock.
 
 use std::iter;
 
 use super::{Engine, SqlValue};
+
+/// Which server a statement that writes is built for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Sqlite,
+    Mysql,
+    /// The statement will run [`through_variables`].
+    Mariadb,
+}
 
 /// A column name and its value in one row.
 pub type SqlColumn = (&'static str, SqlValue);
@@ -37,8 +46,9 @@ pub enum OnConflict {
     Ignore,
     /// Update the existing row with the new values.
     Update(&'static [&'static str]),
-    /// Like `Update`, for a new row that has all columns. SQLite then looks the row up once instead of three times.
-    Replace(&'static [&'static str]),
+    /// Replace the existing row. The new one must have all columns, and the table only one unique key. This has the
+    /// shortest text, and SQLite looks the row up once instead of three times.
+    Replace,
     /// Like `Update`, but only if the new row is newer by its `epoch` and `seq` columns. The first field is the SQL
     /// operator that compares the new pair with the stored one, such as `>`. The comparison is part of the statement,
     /// so the newer reading wins when two collectors race.
@@ -54,6 +64,8 @@ pub struct SqlTable {
     pub operation: &'static str,
     /// What an insert does if the row's key already exists.
     existing: OnConflict,
+    /// See [`SqlTable::private`].
+    pub(super) is_private: bool,
 }
 
 /// Declares a table and how existing keys are handled.
@@ -62,6 +74,7 @@ pub const fn table(name: &'static str, operation: &'static str, existing: OnConf
         name,
         operation,
         existing,
+        is_private: false,
     }
 }
 
@@ -74,13 +87,22 @@ pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
 const NO_PADDING: Padding = |_| None;
 
 impl SqlTable {
+    /// Declares that each row has one writer, and that no other writer caches it. A transaction that writes only such
+    /// rows need not announce itself in `ha_writer`.
+    pub(crate) const fn private(self) -> SqlTable {
+        SqlTable {
+            is_private: true,
+            ..self
+        }
+    }
+
     /// How statements that write to this table may be padded.
     pub(super) fn padding(&self) -> Padding {
         match self.existing {
             OnConflict::Fail => NO_PADDING,
             OnConflict::Ignore
             | OnConflict::Update(_)
-            | OnConflict::Replace(_)
+            | OnConflict::Replace
             | OnConflict::UpdateIf(..) => REPEAT_ROW,
         }
     }
@@ -95,10 +117,35 @@ pub(super) fn statements(
     build_sql: impl Fn(&[SqlColumn], usize) -> String,
 ) -> Vec<(String, Vec<SqlValue>)> {
     pad_last_statement(&mut rows, rows_max, padding);
+    split(rows, |_| rows_max, build_sql)
+}
+
+/// Like [`statements`], for statements that write. Those for MariaDB are not prepared, so they may have any number of
+/// rows, and each one less shortens the binary log.
+pub(super) fn writes(
+    dialect: Dialect,
+    rows: Vec<Vec<SqlColumn>>,
+    padding: Padding,
+    build_sql: impl Fn(&[SqlColumn], usize) -> String,
+) -> Vec<(String, Vec<SqlValue>)> {
+    match dialect {
+        Dialect::Mariadb => split(rows, |left| left.min(ROWS_PER_STATEMENT), build_sql),
+        Dialect::Sqlite | Dialect::Mysql => {
+            statements(rows, ROWS_PER_STATEMENT, padding, build_sql)
+        }
+    }
+}
+
+/// `rows_max` gives the most rows that the next statement may take, from the number that is left.
+fn split(
+    rows: Vec<Vec<SqlColumn>>,
+    rows_max: impl Fn(usize) -> usize,
+    build_sql: impl Fn(&[SqlColumn], usize) -> String,
+) -> Vec<(String, Vec<SqlValue>)> {
     let mut statements = Vec::new();
     let mut remaining = rows.into_iter();
     while let Some(first) = remaining.as_slice().first() {
-        let row_count = next_row_count(remaining.as_slice(), rows_max);
+        let row_count = next_row_count(remaining.as_slice(), rows_max(remaining.len()));
         let sql = build_sql(first, row_count);
         let mut values = Vec::with_capacity(row_count * first.len());
         for row in remaining.by_ref().take(row_count) {
@@ -124,7 +171,7 @@ fn pad_last_statement(rows: &mut Vec<Vec<SqlColumn>>, rows_max: usize, padding: 
     }
 }
 
-/// How many of the remaining rows the next statement takes: the largest power of two that stays within the limits.
+/// How many of the remaining rows the next statement takes: `rows_max`, halved until it is within the limits.
 fn next_row_count(remaining: &[Vec<SqlColumn>], rows_max: usize) -> usize {
     let mut count = rows_max;
     while count > 1 {
@@ -150,20 +197,25 @@ fn parameter_bytes(rows: &[Vec<SqlColumn>]) -> usize {
 }
 
 /// Builds an `INSERT` for `count` rows with the columns of `row`.
-pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count: usize) -> String {
+pub(super) fn insert(
+    dialect: Dialect,
+    table: &SqlTable,
+    row: &[SqlColumn],
+    count: usize,
+) -> String {
     let columns: Vec<&str> = row.iter().map(|(column, _)| *column).collect();
     let rows = placeholder_rows(row.len(), count);
-    let conflict_clause = match engine {
-        Engine::Sqlite => sqlite_conflict_clause(table, &columns),
-        Engine::Mysql => mysql_conflict_clause(table, &columns),
+    let conflict_clause = match dialect {
+        Dialect::Sqlite => sqlite_conflict_clause(table, &columns),
+        Dialect::Mysql | Dialect::Mariadb => mysql_conflict_clause(dialect, table, &columns),
     };
     let columns = columns.join(", ");
-    let insert = match (engine, table.existing) {
-        (Engine::Sqlite, OnConflict::Replace(_)) => "INSERT OR REPLACE",
+    let verb = match table.existing {
+        OnConflict::Replace => "REPLACE",
         _ => "INSERT",
     };
     let text = format!(
-        "{insert} INTO {} ({columns}) VALUES {rows}{conflict_clause}",
+        "{verb} INTO {}({columns})VALUES{rows}{conflict_clause}",
         table.name
     );
     // Remove optional spaces, because MariaDB copies the text into its binary log, where it takes as much room as the
@@ -181,8 +233,7 @@ fn placeholder_rows(columns: usize, count: usize) -> String {
 fn sqlite_conflict_clause(table: &SqlTable, columns: &[&str]) -> String {
     let overwrite = |column: &str| format!("{column} = excluded.{column}");
     match table.existing {
-        // For `Replace`, the statement begins with `INSERT OR REPLACE` instead.
-        OnConflict::Fail | OnConflict::Replace(_) => String::new(),
+        OnConflict::Fail | OnConflict::Replace => String::new(),
         OnConflict::Ignore => " ON CONFLICT DO NOTHING".to_owned(),
         OnConflict::Update(kept) => {
             let changes = assignments(columns, kept, overwrite);
@@ -199,35 +250,48 @@ fn sqlite_conflict_clause(table: &SqlTable, columns: &[&str]) -> String {
 }
 
 /// Builds the clause of a MySQL `INSERT` that handles an existing key. `VALUES(column)` is the value in the new row.
-fn mysql_conflict_clause(table: &SqlTable, columns: &[&str]) -> String {
+fn mysql_conflict_clause(dialect: Dialect, table: &SqlTable, columns: &[&str]) -> String {
     let changes = match table.existing {
-        OnConflict::Fail => return String::new(),
+        OnConflict::Fail | OnConflict::Replace => return String::new(),
         OnConflict::Ignore => {
             // Assigning a column to itself leaves the row as it is. `INSERT IGNORE` would hide other errors too.
             let first = columns.first().copied().unwrap_or_default();
             format!("{first} = {first}")
         }
-        OnConflict::Update(kept) | OnConflict::Replace(kept) => {
+        OnConflict::Update(kept) => {
             let overwrite = |column: &str| format!("{column} = VALUES({column})");
             assignments(columns, kept, overwrite)
         }
-        OnConflict::UpdateIf(operator, kept) => mysql_assignments_if_newer(columns, kept, operator),
+        OnConflict::UpdateIf(operator, kept) => {
+            mysql_assignments_if_newer(dialect, columns, kept, operator)
+        }
     };
     format!(" ON DUPLICATE KEY UPDATE {changes}")
 }
 
 /// Builds assignments that take effect only if the new row is newer. MySQL allows no `WHERE` here, so each assignment
-/// repeats the comparison.
-fn mysql_assignments_if_newer(columns: &[&str], kept: &[&str], operator: &str) -> String {
+/// needs the comparison. MariaDB keeps its result in a variable, which MySQL has deprecated.
+fn mysql_assignments_if_newer(
+    dialect: Dialect,
+    columns: &[&str],
+    kept: &[&str],
+    operator: &str,
+) -> String {
     let is_newer = format!("(VALUES(epoch), VALUES(seq)) {operator} (epoch, seq)");
-    let overwrite_if_newer =
-        |column: &str| format!("{column} = IF({is_newer}, VALUES({column}), {column})");
-    // MySQL assigns from left to right, and later assignments see the new values. The compared columns must therefore
-    // come last.
+    let overwrite_if = |condition: &str, column: &str| {
+        format!("{column} = IF({condition}, VALUES({column}), {column})")
+    };
     let skipped = [kept, &["epoch", "seq"]].concat();
-    let others = assignments(columns, &skipped, overwrite_if_newer);
-    let seq = overwrite_if_newer("seq");
-    format!("{others}, {seq}, epoch = GREATEST(VALUES(epoch), epoch)")
+    let epoch = "epoch = GREATEST(VALUES(epoch), epoch)";
+    // Columns are assigned from left to right, and later assignments see the new values.
+    if dialect == Dialect::Mariadb {
+        let seq = overwrite_if(&format!("@n:={is_newer}"), "seq");
+        let others = assignments(columns, &skipped, |column| overwrite_if("@n", column));
+        format!("{seq}, {others}, {epoch}")
+    } else {
+        let others = assignments(columns, &skipped, |column| overwrite_if(&is_newer, column));
+        format!("{others}, {}, {epoch}", overwrite_if(&is_newer, "seq"))
+    }
 }
 
 /// Joins `assign(column)` with commas, for each column that is not in `skipped`.
@@ -255,7 +319,7 @@ pub(super) fn lookup(
         .map(|(column, _)| format!("{table}.{column} = wanted.{column}"))
         .collect();
     let on = on.join(" AND ");
-    let wanted = keys_table(engine, key, count);
+    let wanted = keys_table(engine.choose(Dialect::Sqlite, Dialect::Mysql), key, count);
     match engine {
         Engine::Sqlite => format!(
             "WITH {wanted} SELECT wanted.n, {columns} FROM wanted CROSS JOIN {table} ON {on}"
@@ -276,37 +340,38 @@ pub(crate) struct UpdateClauses<'a> {
 
 /// Builds an `UPDATE` of the rows that `count` keys select.
 pub(super) fn update(
-    engine: Engine,
+    dialect: Dialect,
     table: &SqlTable,
     clauses: UpdateClauses<'_>,
     key: &[SqlColumn],
     count: usize,
 ) -> String {
     let UpdateClauses { set, on } = clauses;
-    let wanted = keys_table(engine, key, count);
+    let wanted = keys_table(dialect, key, count);
     let table = table.name;
-    match engine {
-        Engine::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),
-        Engine::Mysql => format!("UPDATE {wanted} STRAIGHT_JOIN {table} ON {on} SET {set}"),
+    match dialect {
+        Dialect::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),
+        Dialect::Mysql | Dialect::Mariadb => {
+            format!("UPDATE {wanted} STRAIGHT_JOIN {table} ON {on} SET {set}")
+        }
     }
 }
 
 /// Builds the derived table `wanted` with placeholders for `count` keys.
-fn keys_table(engine: Engine, key: &[SqlColumn], count: usize) -> String {
-    match engine {
-        Engine::Sqlite => {
+fn keys_table(dialect: Dialect, key: &[SqlColumn], count: usize) -> String {
+    let later_row = match dialect {
+        Dialect::Sqlite => {
             let keys = placeholder_rows(key.len(), count);
             let names: Vec<&str> = key.iter().map(|(column, _)| *column).collect();
-            format!("wanted({}) AS (VALUES {keys})", names.join(", "))
+            return format!("wanted({}) AS (VALUES {keys})", names.join(", "));
         }
-        Engine::Mysql => {
-            // Each statement's text goes into the binary log, so only the first row names the columns.
-            let rows: Vec<String> = (0..count)
-                .map(|index| select_key(key, index == 0))
-                .collect();
-            format!("({}) AS wanted", rows.join(" UNION ALL "))
-        }
-    }
+        Dialect::Mysql => select_key(key, false),
+        // A variable has the type of its value.
+        Dialect::Mariadb => format!("SELECT {}", vec!["?"; key.len()].join(",")),
+    };
+    let mut rows = vec![select_key(key, true)];
+    rows.resize(count, later_row);
+    format!("({}) AS wanted", rows.join(" UNION ALL "))
 }
 
 /// Builds a MySQL `SELECT` with a typed placeholder for each column of a key, such as `SELECT CAST(? AS SIGNED) n`. The
@@ -324,6 +389,26 @@ fn select_key(key: &[SqlColumn], has_names: bool) -> String {
     format!("SELECT {}", placeholders.join(","))
 }
 
+/// Splits a statement into one that assigns its parameters to variables, and one that reads those. `values` is padded to
+/// a power of two, so that few distinct assignments are prepared.
+///
+/// MariaDB copies a statement's text into its binary log with the parameters filled in, and only an administrator can
+/// turn that off. The rows are logged too, so their values would be there twice. An assignment is not logged.
+pub(super) fn through_variables(text: &str, values: &mut Vec<SqlValue>) -> (String, String) {
+    values.resize(values.len().next_power_of_two(), SqlValue::Null);
+    let assignments: Vec<String> = (0..values.len())
+        .map(|number| format!("@{number:x}=?"))
+        .collect();
+    let mut parts = text.split('?');
+    let mut statement = parts.next().unwrap_or_default().to_owned();
+    statement.extend(
+        parts
+            .enumerate()
+            .map(|(number, part)| format!("@{number:x}{part}")),
+    );
+    (format!("SET {}", assignments.join(",")), statement)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -336,7 +421,7 @@ mod tests {
     fn sizes(rows: Vec<Vec<SqlColumn>>, padding: Padding) -> Vec<usize> {
         let cut = statements(rows, ROWS_PER_STATEMENT, padding, |row, count| {
             let table = table("t", "testing", OnConflict::Fail);
-            insert(Engine::Sqlite, &table, row, count)
+            insert(Dialect::Sqlite, &table, row, count)
         });
         let size = |(text, values): (String, Vec<SqlValue>)| {
             let rows = text.matches("(?,?)").count();
@@ -371,7 +456,7 @@ mod tests {
             (">", 2, 6, 7, (2, 6, 7)),
             (">", 3, 1, 8, (3, 1, 8)),
         ] {
-            let text = insert(Engine::Sqlite, &paths(order), &row, 1);
+            let text = insert(Dialect::Sqlite, &paths(order), &row, 1);
             sqlx::query(AssertSqlSafe(text))
                 .bind("node-1")
                 .bind("storage")
@@ -422,13 +507,28 @@ mod tests {
                 (RECORD_LATEST_SAMPLE, whole),
             ] {
                 let states = table("ha_state_stored", "testing", OnConflict::Fail);
-                let text = update(Engine::Sqlite, &states, clauses, &key, count);
+                let text = update(Dialect::Sqlite, &states, clauses, &key, count);
                 let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
                 let plan = plan.fetch_all(&mut conn).await.unwrap();
                 let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();
                 assert_eq!(plan.last().unwrap(), expected, "{plan:?}");
             }
         }
+    }
+
+    #[test]
+    fn variables_stand_in_for_the_parameters() {
+        let table = table("t", "testing", OnConflict::Replace);
+        let build_sql = |row: &[SqlColumn], count| insert(Dialect::Mariadb, &table, row, count);
+        let (text, mut values) =
+            writes(Dialect::Mariadb, rows(vec![""; 3]), REPEAT_ROW, build_sql).remove(0);
+        let (assignments, statement) = through_variables(&text, &mut values);
+        assert_eq!(assignments, "SET @0=?,@1=?,@2=?,@3=?,@4=?,@5=?,@6=?,@7=?");
+        assert_eq!(values.len(), 8);
+        assert_eq!(
+            statement,
+            "REPLACE INTO t(message_id,seen_at)VALUES(@0,@1),(@2,@3),(@4,@5)"
+        );
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::lease::LEASE_DURATION;
 const DECIDERS: SqlTable = table(
     "ha_decider",
     "failed to store the decider's status",
-    OnConflict::Update(&["holder"]),
+    OnConflict::Replace,
 );
 
 /// The status that a decider publishes.

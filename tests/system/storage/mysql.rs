@@ -438,14 +438,24 @@ async fn conditional_upserts_keep_the_newer_reading() {
     db.store(&[by_path("management", reading(1))])
         .await
         .unwrap();
-    let texts = logged(&server, "Prepare");
+    let texts = logged(
+        &server,
+        if server.is_mysql() {
+            "Prepare"
+        } else {
+            "Query"
+        },
+    );
     let text = |begin: &str, end: &str| {
         let found = texts
             .iter()
             .find(|text| text.starts_with(begin) && text.ends_with(end));
-        found
-            .unwrap_or_else(|| panic!("no {begin} … {end} in {texts:#?}"))
-            .clone()
+        let found = found.unwrap_or_else(|| panic!("no {begin} … {end} in {texts:#?}"));
+        // MariaDB gets the values through variables.
+        let (insert, rest) = found.split_once(")VALUES(").unwrap();
+        let (row, conflict) = rest.split_once(')').unwrap();
+        let placeholders = vec!["?"; row.split(',').count()].join(",");
+        format!("{insert})VALUES({placeholders}){conflict}")
     };
     let moving = text(
         "INSERT INTO ha_state_stored",

@@ -24,14 +24,15 @@ use sqlx::mysql::{
     MySqlConnectOptions, MySqlConnection, MySqlDatabaseError, MySqlRow, MySqlSslMode,
 };
 use sqlx::{
-    AssertSqlSafe, ConnectOptions as _, Connection as _, MySql, Row as _, SqlSafeStr, SqlStr,
-    raw_sql,
+    AssertSqlSafe, ConnectOptions as _, Connection as _, Execute, Executor as _, MySql, Row as _,
+    SqlSafeStr, SqlStr, raw_sql,
 };
 
 use self::migration_lock::MigrationLock;
 use self::transaction::WriteTransaction;
+use super::statements::through_variables;
 use super::writer_log::{self, OtherWriters};
-use super::{Access, SqlDone, SqlValue, arguments};
+use super::{Access, SqlDone, SqlTable, SqlValue, arguments};
 use crate::error::{MYSQL_CONFLICTS, StoreError, StoreErrorKind};
 
 /// The timeout for connecting and logging in, after which the next server is tried.
@@ -449,7 +450,7 @@ struct WriterRow {
 pub struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
-    is_mariadb: bool,
+    pub(super) is_mariadb: bool,
     pub(super) is_on_galera: bool,
     /// The open write transaction.
     transaction: Option<WriteTransaction>,
@@ -460,7 +461,7 @@ pub struct MysqlSession {
     /// Counts the session's write transactions, from a random start.
     transaction_number: u32,
     writer_row: WriterRow,
-    /// Whether the open transaction has run a statement that can change rows.
+    /// Whether the open transaction has run a statement that can change rows, other than [private](SqlTable::private) ones.
     has_written: bool,
     /// When the last statement finished.
     used_at: Instant,
@@ -548,8 +549,37 @@ impl MysqlSession {
     ) -> Result<SqlDone, sqlx::Error> {
         self.has_written = true;
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
+        self.execute(query).await
+    }
+
+    /// Runs a statement that `statements` has built for this server.
+    pub(super) async fn write_rows(
+        &mut self,
+        table: &SqlTable,
+        text: String,
+        mut values: Vec<SqlValue>,
+    ) -> Result<(), sqlx::Error> {
+        self.has_written |= !table.is_private;
+        if self.is_mariadb {
+            let (assignments, statement) = through_variables(&text, &mut values);
+            let values = arguments::<MySql>(values)?;
+            self.execute(sqlx::query_with(AssertSqlSafe(assignments), values))
+                .await?;
+            self.execute(raw_sql(AssertSqlSafe(statement))).await?;
+        } else {
+            let values = arguments::<MySql>(values)?;
+            self.execute(sqlx::query_with(AssertSqlSafe(text), values))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn execute<'q>(
+        &mut self,
+        statement: impl Execute<'q, MySql> + 'q,
+    ) -> Result<SqlDone, sqlx::Error> {
         let limit = self.statement_timeout();
-        let result = with_timeout(limit, query.execute(&mut self.conn)).await;
+        let result = with_timeout(limit, self.conn.execute(statement)).await;
         let result = self.record_result(result);
         // Galera can roll a transaction back without reporting an error. A later write may then fail because it clashes
         // with the other node's rows. Report the rollback instead of that failure, which is only its consequence.

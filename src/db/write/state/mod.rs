@@ -78,7 +78,7 @@ pub(crate) const RECORD_LATEST_SAMPLE: UpdateClauses<'static> = UpdateClauses {
 pub(super) const SHARED_ROUNDS: SqlTable = table(
     "ha_round",
     "failed to update polling rounds",
-    OnConflict::Replace(&["observer", "round"]),
+    OnConflict::Replace,
 );
 
 /// State changes, each with its time and the previous value.
