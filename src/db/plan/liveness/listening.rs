@@ -108,6 +108,19 @@ impl Listener {
         sent_at - self.received_at > self.timeout
     }
 
+    /// Whether only the end of the period and the last arrival differ from `before`.
+    pub(crate) fn continues(&self, before: &Listener) -> bool {
+        let advanced = Listener {
+            period: Period {
+                until: self.period.until,
+                ..before.period
+            },
+            received_at: self.received_at,
+            ..*before
+        };
+        *self == advanced
+    }
+
     /// The time since the last report on a path that several hosts use. None until that time exceeds their timeout.
     pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
         let lasted = sent_at - self.period.until;

@@ -47,7 +47,7 @@ pub(crate) use self::stored::{
     Repeated, StoredHost, StoredReadings, StoredRegistration, repeats_of,
 };
 use self::watermark::Watermarks;
-pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark, WatermarkState};
+pub(crate) use self::watermark::{RegistrationRow, RowKey, Watermark, WatermarkState};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
@@ -118,10 +118,9 @@ impl Dropped {
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
     pub(crate) rows: Vec<RegistrationRow>,
-    /// The watermarks that are new.
-    pub(crate) created: Vec<Watermark>,
-    /// The IDs and new bounds of the watermarks that have advanced.
-    pub(crate) advanced: Vec<(i64, Bounds)>,
+    /// The watermarks that are new or have advanced.
+    pub(crate) watermarks: Vec<Watermark>,
+    pub(crate) has_new_watermark: bool,
     /// The frames that the rows account for.
     pub(crate) arrivals: Vec<Arrival>,
     pub(crate) dropped: Dropped,

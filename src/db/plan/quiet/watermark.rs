@@ -381,11 +381,10 @@ impl Watermark {
             .iter()
             .map(|(_, registration)| registration.open_rows())
             .sum();
-        // A new watermark's row is inserted. An existing row is updated only if its bounds have changed.
-        match self.bounds.replace(bounds) {
-            None => out.created.push(self.clone()),
-            Some(before) if before != bounds => out.advanced.push((self.id, bounds)),
-            Some(_) => {}
+        let written = self.bounds.replace(bounds);
+        out.has_new_watermark |= written.is_none();
+        if written != Some(bounds) {
+            out.watermarks.push(self.clone());
         }
     }
 

@@ -26,21 +26,26 @@ use crate::write::transaction::Transaction;
 const COLLECTORS: SqlTable = table(
     "ha_collector",
     "failed to store the collector heartbeat",
-    OnConflict::Update(&["collector"]),
-);
+    OnConflict::Replace,
+)
+.private();
 
 /// Each collector's listening period per path.
 const LISTENERS: SqlTable = table(
     "ha_listener",
     "failed to store the collector's listening periods",
-    OnConflict::Update(&["collector", "path"]),
-);
+    OnConflict::Replace,
+)
+.private();
 
 /// The `path` of the row that holds the period of the collector's own heartbeats.
 const HEARTBEAT_PATH: &str = "";
 
 /// How long a collector without hosts, or a path without traffic, is remembered: a day.
 const RETENTION_MICROS: i64 = 24 * 3600 * 1_000_000;
+
+/// How far the times in `ha_listener` may lag while a collector listens without interruption.
+const LISTENERS_LAG_MICROS: i64 = 30_000_000;
 
 /// If this many consecutive heartbeats under this collector's name come from another process, two collectors are
 /// assumed to share the name.
@@ -57,12 +62,23 @@ pub struct ListeningCollector {
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
     foreign_heartbeats: u32,
+    /// The listening periods after the heartbeat `last_written`.
+    listening: Option<Listening>,
     /// The state that the search for overdue hosts keeps between heartbeats.
     overdue: OverdueSearch,
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
     pub refused_hosts: Vec<(String, &'static str, Duration)>,
     /// How long after the latest heartbeat a host's silence can be proven, if that is imminent.
     pub silence_due_in: Option<Duration>,
+}
+
+/// A collector's listening periods, which are newer than its rows in `ha_listener`.
+#[derive(Debug, Clone)]
+struct Listening {
+    /// By path, including [`HEARTBEAT_PATH`].
+    listeners: BTreeMap<String, Listener>,
+    /// The send time of the heartbeat with which all rows were last written.
+    written_at: i64,
 }
 
 /// A heartbeat that a collector sent to itself and received through its socket and queue.
@@ -98,6 +114,7 @@ impl ListeningCollector {
             host: host.into(),
             last_written: None,
             foreign_heartbeats: 0,
+            listening: None,
             overdue: OverdueSearch::default(),
             refused_hosts: Vec::new(),
             silence_due_in: None,
@@ -143,8 +160,10 @@ pub(crate) struct HeartbeatInputs {
 /// What the liveness tables hold for one collector.
 #[derive(Default)]
 struct LivenessTables {
-    /// The collector's rows of `ha_listener`, by path.
+    /// The collector's listening periods, by path.
     listeners: BTreeMap<String, Listener>,
+    /// When they were last written; None if they have just been read from `ha_listener`.
+    listeners_written_at: Option<i64>,
     /// When each path last delivered a reading to any collector. This is read only if a path is idle at this collector.
     deliveries: Option<BTreeMap<String, i64>>,
     /// The hosts whose readings have expired, once for each of their paths.
@@ -198,7 +217,17 @@ pub(crate) async fn read_inputs(
     // If this collector's own heartbeat is late, the database may be overloaded. The other collectors and the paths
     // would then wrongly appear stopped and idle, and acting on that would prolong the overload.
     let is_punctual = stored_sent_at.is_some_and(|sent_at| sent_at >= recent_since);
-    let mut liveness = read_liveness(session, collector, now).await?;
+    // Memory counts only if it belongs to the stored heartbeat, which a restore or a failed commit would undo.
+    let remembered = collector.listening.clone();
+    let mut liveness = match remembered {
+        Some(listening) if stored_sent_at == collector.last_written => LivenessTables {
+            listeners: listening.listeners,
+            listeners_written_at: Some(listening.written_at),
+            ..LivenessTables::default()
+        },
+        _ => read_listeners(session, &collector.name).await?,
+    };
+    liveness.overdue = silence::overdue_hosts(session, &mut collector.overdue, now).await?;
     if is_punctual {
         liveness = add_idle_paths_and_orphans(session, liveness, stopped, now).await?;
     }
@@ -210,24 +239,22 @@ pub(crate) async fn read_inputs(
     })
 }
 
-/// Reads the collector's listening periods and the overdue hosts.
-async fn read_liveness(
+/// Reads the collector's listening periods.
+async fn read_listeners(
     session: &mut DbSession,
-    collector: &mut ListeningCollector,
-    now: i64,
+    collector: &str,
 ) -> Result<LivenessTables, StoreError> {
     let operation = "failed to read the collector's listening periods";
     let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
          FROM ha_listener WHERE collector = ?";
     let rows: Vec<ListenerRow> = session
-        .fetch_all(operation, text, values![&collector.name])
+        .fetch_all(operation, text, values![collector])
         .await?;
     Ok(LivenessTables {
         listeners: rows
             .into_iter()
             .map(|ListenerRow(path, listener)| (path, listener))
             .collect(),
-        overdue: silence::overdue_hosts(session, &mut collector.overdue, now).await?,
         ..LivenessTables::default()
     })
 }
@@ -309,6 +336,7 @@ impl Transaction {
         };
 
         // Extend the period of the collector's own heartbeats, and from that the period of each path.
+        let previous = tables.listeners.clone();
         let heartbeat_row = tables.listeners.remove(HEARTBEAT_PATH);
         let previous_period = heartbeat_row.map(|listener| listener.period);
         let own_period = Period::after_heartbeat(previous_period, sent_at, lost_at);
@@ -321,7 +349,22 @@ impl Transaction {
             sent_at,
             stored_through: stored_through.unwrap_or(sent_at),
         };
-        self.put_liveness(collector, &tables, &mut listeners, own_period, times)
+        if let Some(deliveries) = &tables.deliveries {
+            self.drop_obsolete_paths(
+                &collector.name,
+                &mut listeners,
+                deliveries,
+                &traffic,
+                sent_at,
+            )
+            .await?;
+        }
+        self.put_liveness(collector, &tables, &listeners, times)
+            .await?;
+        let mut all_listeners = listeners.clone();
+        all_listeners.insert(HEARTBEAT_PATH.to_owned(), heartbeat_listener(own_period));
+        let listening = self
+            .put_listeners(&collector.name, &tables, &previous, all_listeners, sent_at)
             .await?;
 
         let main_listener = main_listener(&listeners);
@@ -332,6 +375,7 @@ impl Transaction {
         self.put_collector(&collector.name, sent_at, period, hosts, &heartbeat.refused)
             .await?;
         collector.last_written = Some(sent_at);
+        collector.listening = Some(listening);
         let deaf_for = main_listener.and_then(|listener| listener.interrupted_for(sent_at));
         Ok(Listened {
             hosts: hosts.unsigned_abs(),
@@ -340,14 +384,12 @@ impl Transaction {
         })
     }
 
-    /// Writes the listening periods and what follows from them: which hosts this collector takes over, and which are
-    /// silent. Obsolete paths are removed from `listeners`.
+    /// Writes what follows from the listening periods: which hosts this collector takes over, and which are silent.
     async fn put_liveness(
         &mut self,
         collector: &ListeningCollector,
         tables: &LivenessTables,
-        listeners: &mut BTreeMap<String, Listener>,
-        own_period: Period,
+        listeners: &BTreeMap<String, Listener>,
         times: HeartbeatTimes,
     ) -> Result<(), StoreError> {
         let name = collector.name.as_str();
@@ -355,11 +397,6 @@ impl Transaction {
         if collector.last_written.is_none() {
             self.delete_unused_collectors(times.read_at).await?;
         }
-        if let Some(deliveries) = &tables.deliveries {
-            self.drop_obsolete_paths(name, listeners, deliveries, times.sent_at)
-                .await?;
-        }
-        self.put_listeners(name, own_period, listeners).await?;
         self.adopt_orphaned_hosts(name, &tables.orphans, listeners, times.sent_at)
             .await?;
         let period =
@@ -452,6 +489,7 @@ impl Transaction {
         collector: &str,
         listeners: &mut BTreeMap<String, Listener>,
         deliveries: &BTreeMap<String, i64>,
+        traffic: &BTreeMap<String, Traffic>,
         sent_at: i64,
     ) -> Result<(), StoreError> {
         let newest_delivery = deliveries.values().max().copied().unwrap_or(sent_at);
@@ -465,7 +503,13 @@ impl Transaction {
             };
             let is_unused = newest_delivery - listener.received_at > RETENTION_MICROS;
             // The database has a much later reading from this path than this collector has, so another one received it.
-            let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout;
+            // Without traffic since the collector's start, its own time is from a row that may have lagged.
+            let lag = if traffic.contains_key(path) {
+                0
+            } else {
+                LISTENERS_LAG_MICROS
+            };
+            let delivers_elsewhere = delivered_at > listener.received_at + listener.timeout + lag;
             is_unused || delivers_elsewhere
         };
         let obsolete: Vec<(String, Listener)> = listeners.extract_if(.., is_obsolete).collect();
@@ -478,24 +522,38 @@ impl Transaction {
         Ok(())
     }
 
-    /// Writes the collector's rows in `ha_listener`: one per path, and one for the period `own` of its heartbeats.
+    /// Writes the collector's rows in `ha_listener`, unless only their times have advanced since `previous`, and by little.
     async fn put_listeners(
         &mut self,
         collector: &str,
-        own: Period,
-        listeners: &BTreeMap<String, Listener>,
-    ) -> Result<(), StoreError> {
-        let heartbeat_listener = Listener {
-            period: own,
-            received_at: own.until,
-            timeout: HEARTBEAT_GAP_MICROS,
-            hosts: 0,
-            is_remote: false,
+        tables: &LivenessTables,
+        previous: &BTreeMap<String, Listener>,
+        listeners: BTreeMap<String, Listener>,
+        sent_at: i64,
+    ) -> Result<Listening, StoreError> {
+        let has_only_advanced = listeners.iter().all(|(path, listener)| {
+            previous
+                .get(path)
+                .is_some_and(|before| listener.continues(before))
+        });
+        let still_valid = tables.listeners_written_at.filter(|at| {
+            has_only_advanced
+                && (0..LISTENERS_LAG_MICROS - HEARTBEAT_GAP_MICROS).contains(&(sent_at - at))
+        });
+        // The views explain why a host is overdue by comparing the heartbeats' row with `ha_collector`.
+        let is_needed = |path: &str| {
+            still_valid.is_none() || (path == HEARTBEAT_PATH && !tables.overdue.is_empty())
         };
-        let paths = listeners.iter();
-        let mut rows = vec![listener_row(collector, HEARTBEAT_PATH, &heartbeat_listener)];
-        rows.extend(paths.map(|(path, listener)| listener_row(collector, path, listener)));
-        self.session.put(&LISTENERS, rows).await
+        let rows: Vec<_> = listeners
+            .iter()
+            .filter(|(path, _)| is_needed(path))
+            .map(|(path, listener)| listener_row(collector, path, listener))
+            .collect();
+        self.session.put(&LISTENERS, rows).await?;
+        Ok(Listening {
+            listeners,
+            written_at: still_valid.unwrap_or(sent_at),
+        })
     }
 
     /// Takes over hosts from stopped collectors, so that their readings stay valid. A host is taken over only if it
@@ -593,6 +651,17 @@ fn updated_listeners(
             Some((path.clone(), listener))
         })
         .collect()
+}
+
+/// The listener that stands for the collector's own heartbeats.
+fn heartbeat_listener(period: Period) -> Listener {
+    Listener {
+        period,
+        received_at: period.until,
+        timeout: HEARTBEAT_GAP_MICROS,
+        hosts: 0,
+        is_remote: false,
+    }
 }
 
 fn listener_row(collector: &str, path: &str, listener: &Listener) -> Vec<SqlColumn> {

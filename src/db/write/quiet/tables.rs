@@ -39,8 +39,9 @@ const REGISTRATIONS: SqlTable = table(
 const WATERMARKS: SqlTable = table(
     "ha_watermark",
     "failed to advance the watermarks",
-    OnConflict::Fail,
-);
+    OnConflict::Replace,
+)
+.private();
 
 const READ_OPERATION: &str = "failed to read the registrations of unchanged readings";
 
@@ -251,10 +252,10 @@ impl Transaction {
         publication: &Publication,
     ) -> Result<(), StoreError> {
         // Only a new watermark makes the table grow, so that is when the unused ones are deleted.
-        if !publication.created.is_empty() {
+        if publication.has_new_watermark {
             self.delete_unused_watermarks().await?;
         }
-        let created = publication.created.iter().map(|watermark| {
+        let watermarks = publication.watermarks.iter().map(|watermark| {
             let bounds = watermark.bounds.unwrap_or_default();
             vec![
                 ("id", watermark.id.into()),
@@ -266,13 +267,8 @@ impl Transaction {
                 ("polls", bounds.polls.into()),
             ]
         });
-        let created: Vec<_> = created.collect();
-        self.session.put(&WATERMARKS, created).await?;
-        for (id, bounds) in &publication.advanced {
-            let text = "UPDATE ha_watermark SET oldest = ?, newest = ?, polls = ? WHERE id = ?";
-            let values = values![bounds.oldest, bounds.newest, bounds.polls, *id];
-            self.session.run(WATERMARKS.operation, text, values).await?;
-        }
+        let watermarks: Vec<_> = watermarks.collect();
+        self.session.put(&WATERMARKS, watermarks).await?;
         self.session
             .put(
                 &REGISTRATIONS,
