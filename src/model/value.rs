@@ -2,6 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::hash::{Hash, Hasher};
+
 use serde::{Deserialize, Serialize};
 
 /// One value of a metering message or of a resource's metadata.
@@ -23,6 +25,22 @@ pub enum Value {
     List(Vec<Value>),
     /// A map in order of arrival.
     Map(Vec<(String, Value)>),
+}
+
+/// Floats are hashed by their bits, and maps in their order. `ha_state.tags` stores such a hash.
+impl Hash for Value {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        std::mem::discriminant(self).hash(hasher);
+        match self {
+            Value::Null => {}
+            Value::Bool(truth) => truth.hash(hasher),
+            Value::Int(number) => number.hash(hasher),
+            Value::Float(number) => number.to_bits().hash(hasher),
+            Value::Text(text) => text.hash(hasher),
+            Value::List(items) => items.hash(hasher),
+            Value::Map(entries) => entries.hash(hasher),
+        }
+    }
 }
 
 impl Value {

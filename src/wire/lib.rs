@@ -31,7 +31,9 @@ use ha_model::Value;
 pub use message::{Datagram, Message, Signing, VERSION, accept, encode, pack, signed};
 pub use refusal::Refusal;
 
-pub use self::frame::{Frame, Measurement, RepeatedFrame, frames, is_frame, with_measurements};
+pub use self::frame::{
+    Frame, FrameContent, Measurement, RepeatedFrame, frames, is_frame, with_measurements,
+};
 pub use self::incoming::{receive, receive_body};
 pub use self::origin::Via;
 pub use self::verifier::{KeyOwners, Verifier, VerifierRules};

@@ -37,7 +37,7 @@ metrics! {
     /// Metrics of the write queue.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
-        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 340,000 in unchanged compact frames");
+        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 340,000 in unchanged datagrams");
     pub(crate) DROPPED = Counter::new("ceilometer_ha_messages_dropped_total", &["reason"],
         "Accepted messages dropped before they were stored, by reason")
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);

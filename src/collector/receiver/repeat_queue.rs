@@ -259,7 +259,7 @@ impl RepeatQueue {
 fn size_of_frame(frame: &RepeatedFrame) -> Load {
     Load {
         count: frame.measurements.len(),
-        bytes: frame.datagram.len(),
+        bytes: frame.bytes(),
     }
 }
 
@@ -281,7 +281,7 @@ mod tests {
             volume: 1.0,
         };
         let frame = RepeatedFrame {
-            datagram: Box::new([0; 200]),
+            content: ha_wire::FrameContent::Compact(Box::new([0; 200])),
             reporter: host.to_string(),
             epoch: 1,
             path: String::new(),

@@ -358,7 +358,7 @@ options! {
         udp_address: Option<IpAddr> = "0.0.0.0", reload: Restart;
         /// UDP listen port, distinct from Ceilometer's 4952.
         udp_port: u16 = "4953", reload: Restart;
-        /// Maximum samples per transaction, except for unchanged compact frames. Large batches cost less than half as
+        /// Maximum samples per transaction, except for unchanged datagrams. Large batches cost less than half as
         /// much per sample.
         batch_size: usize = "5000", range: 1.0..=BATCH_SIZE_MAX as f64;
         /// Seconds to wait for a batch to fill; a crash loses waiting samples. A changed state never waits over 0.5

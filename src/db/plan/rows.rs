@@ -232,7 +232,7 @@ impl Hash for ResourceFields<'_> {
             ..
         } = self.0;
         (source, resource_id, user_id, project_id).hash(hasher);
-        hash_value(metadata, hasher);
+        metadata.hash(hasher);
     }
 }
 
@@ -471,32 +471,8 @@ fn count_chars(text: &str) -> usize {
 pub(crate) fn hash_tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);
-    hash_value(&received.metadata, &mut hasher);
+    received.metadata.hash(&mut hasher);
     hasher.finish()
-}
-
-fn hash_value(value: &Value, hasher: &mut impl Hasher) {
-    std::mem::discriminant(value).hash(hasher);
-    match value {
-        Value::Null => {}
-        Value::Bool(truth) => truth.hash(hasher),
-        Value::Int(number) => number.hash(hasher),
-        Value::Float(number) => number.to_bits().hash(hasher),
-        Value::Text(text) => text.hash(hasher),
-        Value::List(items) => {
-            items.len().hash(hasher);
-            for item in items {
-                hash_value(item, hasher);
-            }
-        }
-        Value::Map(entries) => {
-            entries.len().hash(hasher);
-            for (key, value) in entries {
-                key.hash(hasher);
-                hash_value(value, hasher);
-            }
-        }
-    }
 }
 
 /// Whether a value contains no NaN or infinity.

@@ -183,7 +183,7 @@ pub(super) fn repeated_frame(
         measurements: measurements
             .map(|measurement| (measurement, arrived_at))
             .collect(),
-        datagram: bytes.into(),
+        content: ha_wire::FrameContent::Compact(bytes.into()),
     }
 }
 

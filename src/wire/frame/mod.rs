@@ -26,7 +26,7 @@ use hmac::Mac;
 
 pub use self::decode::{Frame, Measurement};
 pub use self::encode::{frames, with_measurements};
-pub use self::repeated::RepeatedFrame;
+pub use self::repeated::{FrameContent, RepeatedFrame};
 use super::Refusal;
 use super::keys::HostKey;
 use super::signature::HmacSha256;

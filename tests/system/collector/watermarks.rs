@@ -29,12 +29,12 @@ fn collector(site: &Loopback, url: &str, name: &str) -> Process {
     site.collector_with(&lines)
 }
 
-fn compact_agent(site: &Loopback) -> Process {
+fn agent_with(site: &Loopback, format: &str) -> Process {
     let (config, pipeline) = (site.agent_config(), site.path("pipeline_ha.yaml"));
     let text = fs::read_to_string(&pipeline).unwrap();
     fs::write(
         pipeline,
-        text.replace(&site.url(), &format!("{}?format=compact", site.url())),
+        text.replace(&site.url(), &format!("{}?format={format}", site.url())),
     )
     .unwrap();
     let mut command = Command::new(program("ceilometer-polling-ha"));
@@ -56,33 +56,56 @@ pub(super) fn wait_for_row(scratch: &Scratch, query: &str) -> String {
     })
 }
 
+fn assert_unchanged_host_stays_current(scratch: &Scratch, format: &str) {
+    let site = Loopback::new();
+    let _collector = collector(&site, scratch.url.expose(), "controller");
+    let agent = agent_with(&site, format);
+    // The stored reading is long overdue, and the states that release 0.1 and the query `paths` read are current.
+    wait_for_row(scratch, "SELECT 1 FROM ha_present AS present, ha_state AS state, ha_path AS route, ha_clock,
+        (SELECT max(received_at) AS at FROM ha_round WHERE believed_for = 3000000) AS newest
+        WHERE present.meter = 'storage_connectivity' AND present.verdict = 'up' AND present.rounds > 15
+        AND state.meter = present.meter AND state.received_at > now - 3000000
+        AND route.received_at > now - 3000000 AND newest.at < now - 5000000");
+    let status = run(&mut command("compute-ha", &site, "status"));
+    assert!(status.contains(HOST), "{status}");
+
+    let alive_at = wait_for_row(scratch, "SELECT received_at FROM ha_observer");
+    agent.kill();
+    wait_for_row(
+        scratch,
+        &format!("SELECT 1 FROM ha_host WHERE state = 'silent' AND since >= {alive_at}"),
+    );
+
+    // The gap is dated from the last unchanged reading.
+    let _agent = agent_with(&site, format);
+    wait_for_row(
+        scratch,
+        &format!(
+            "SELECT 1 FROM ha_change WHERE meter = 'storage_connectivity' AND before_until >= {alive_at} - 1000000"
+        ),
+    );
+    wait_for_row(
+        scratch,
+        "SELECT 1 FROM ha_steady JOIN ha_observer USING (observer, epoch)",
+    );
+
+    // A host that is removed while it reports comes back.
+    run(&mut command(
+        "compute-ha",
+        &site,
+        &format!("forget {HOST} --force"),
+    ));
+    wait_for_row(scratch, &format!("SELECT 1 {STORAGE} AND verdict = 'up'"));
+    assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), 0);
+}
+
 on_each_engine! {
     async fn an_unchanged_host_stays_current_without_being_stored(scratch: Scratch) {
-        let site = Loopback::new();
-        let _collector = collector(&site, scratch.url.expose(), "controller");
-        let agent = compact_agent(&site);
-        // The stored reading is long overdue, and the states that release 0.1 and the query `paths` read are current.
-        wait_for_row(&scratch, "SELECT 1 FROM ha_present AS present, ha_state AS state, ha_path AS route, ha_clock,
-            (SELECT max(received_at) AS at FROM ha_round WHERE believed_for = 3000000) AS newest
-            WHERE present.meter = 'storage_connectivity' AND present.verdict = 'up' AND present.rounds > 15
-            AND state.meter = present.meter AND state.received_at > now - 3000000
-            AND route.received_at > now - 3000000 AND newest.at < now - 5000000");
-        let status = run(&mut command("compute-ha", &site, "status"));
-        assert!(status.contains(HOST), "{status}");
+        assert_unchanged_host_stays_current(&scratch, "compact");
+    }
 
-        let alive_at = wait_for_row(&scratch, "SELECT received_at FROM ha_observer");
-        agent.kill();
-        wait_for_row(&scratch, &format!("SELECT 1 FROM ha_host WHERE state = 'silent' AND since >= {alive_at}"));
-
-        // The gap is dated from the last unchanged reading.
-        let _agent = compact_agent(&site);
-        wait_for_row(&scratch, &format!("SELECT 1 FROM ha_change WHERE meter = 'storage_connectivity' AND before_until >= {alive_at} - 1000000"));
-        wait_for_row(&scratch, "SELECT 1 FROM ha_steady JOIN ha_observer USING (observer, epoch)");
-
-        // A host that is removed while it reports comes back.
-        run(&mut command("compute-ha", &site, &format!("forget {HOST} --force")));
-        wait_for_row(&scratch, &format!("SELECT 1 {STORAGE} AND verdict = 'up'"));
-        assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), 0);
+    async fn ceilometers_format_is_not_stored_either_while_it_is_unchanged(scratch: Scratch) {
+        assert_unchanged_host_stays_current(&scratch, "ceilometer");
     }
 }
 
@@ -127,6 +150,36 @@ fn the_probes_of_a_forgotten_host_return_on_mariadb() {
         "forget simulated-00001 --force",
     ));
     wait_for_value("the probes", &before, || server.number(probes));
+}
+
+#[test]
+fn an_idle_fleet_leaves_little_in_mariadbs_binary_log() {
+    let server = Server::start_with(&["--log-bin=binlog", "--binlog-format=ROW"]);
+    let sites = [Loopback::new()];
+    let _collector = collector(&sites[0], &server.url(), "controller");
+    let _fleet = fleet(&sites, &server, 3);
+    let count = |file: &str, text: &str| {
+        let events = server.sql(&format!("SHOW BINLOG EVENTS IN '{file}'"));
+        events
+            .iter()
+            .filter(|event| event.contains("Annotate_rows") && event.contains(text))
+            .count()
+    };
+    server.sql("FLUSH BINARY LOGS");
+    assert!(count("binlog.000001", "INTO ha_state_stored") > 0);
+    assert_eq!(
+        count("binlog.000001", "('simulated-00001','storage_connectivity'"),
+        0
+    );
+    assert!(count("binlog.000001", ")VALUES(@0,@1,") > 0);
+
+    wait_until("heartbeats without other writes", || {
+        let counts =
+            ["ha_collector", "ha_listener", "ha_writer"].map(|table| count("binlog.000002", table));
+        let [heartbeats, listeners, writers] = counts;
+        let is_little = heartbeats >= 8 && listeners < heartbeats / 2 && writers < heartbeats;
+        is_little.then_some(()).ok_or(format!("{counts:?}"))
+    });
 }
 
 #[test]

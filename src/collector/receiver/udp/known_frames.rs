@@ -1,5 +1,7 @@
 //! Remembers accepted frames, so that later frames with the same states can be recognised without decoding them.
 //!
+//! A datagram in Ceilometer's format is treated as a frame, once it has been decoded.
+//!
 //! A frame's *layout* is everything except the measurements and the delivery path: which meters, resources and metadata
 //! it reports. Some meters report a state, such as whether storage is reachable, while others, such as a round-trip
 //! time, vary all the time. A frame *repeats* the previous frame of its kind if it is newer and all of its states have
@@ -10,14 +12,15 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::hash::{BuildHasher as _, Hasher as _};
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
 use ha_model::{
-    INTERVAL, INTERVAL_SECONDS_MAX, Received, UtcTime, believed_for, declared_interval, meters,
+    INTERVAL, INTERVAL_SECONDS_MAX, Proof, Received, UtcTime, believed_for, declared_interval,
+    meters,
 };
 use ha_wire::{Frame, Measurement, entry};
 
@@ -95,6 +98,36 @@ impl KnownFrames {
         let layout = frame.layout_id(&self.hasher);
         let key = self.hasher.hash_one((layout, frame.path, to));
         FrameKind { layout, key }
+    }
+
+    /// The kind of a datagram in Ceilometer's format, given its readings. None unless they are from one run of one agent,
+    /// and agree in their key and path, as those of a frame do.
+    pub(super) fn kind_of_messages(
+        &self,
+        readings: &[Received],
+        to: SocketAddr,
+    ) -> Option<FrameKind> {
+        let first = readings.first()?;
+        let sender = sender_of(first)?;
+        let mut hasher = self.hasher.build_hasher();
+        let (reporter, epoch, proof, path) = sender;
+        (reporter, epoch, proof).hash(&mut hasher);
+        for reading in readings {
+            if sender_of(reading)? != sender {
+                return None;
+            }
+            let owner = (&reading.source, &reading.user_id, &reading.project_id);
+            (
+                &reading.meter,
+                &reading.resource_id,
+                owner,
+                &reading.metadata,
+            )
+                .hash(&mut hasher);
+        }
+        let layout = hasher.finish();
+        let key = self.hasher.hash_one((layout, path, to));
+        Some(FrameKind { layout, key })
     }
 
     /// Remembers a frame whose readings were all accepted, so that its repeats can be recognised.
@@ -207,6 +240,17 @@ impl KnownFrame {
     pub(super) fn is_urgent(&self, now: Instant) -> bool {
         now < self.stable_since + URGENT_FOR
     }
+}
+
+/// A reading's reporter, epoch, key and path.
+fn sender_of(reading: &Received) -> Option<(&str, u64, Proof, &str)> {
+    let identity = reading.identity.as_ref()?;
+    Some((
+        &identity.reporter,
+        identity.epoch,
+        reading.evidence.proof,
+        reading.path.as_deref()?,
+    ))
 }
 
 /// Hashes the volumes of the readings that report a state. Other volumes may differ in a repeated frame.

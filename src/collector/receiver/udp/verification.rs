@@ -1,7 +1,7 @@
 //! Decodes and authenticates datagrams, checks their timestamps, and queues the accepted messages for storage.
 //!
 //! There are two paths. A frame that repeats an earlier accepted one is authenticated, but queued without decoding its
-//! readings. Every other datagram is decoded in full.
+//! readings. Every other datagram is decoded in full. One in Ceilometer's format may then turn out to be a repeat too.
 //!
 //! Each accepted reading is backdated to the time at which it would have arrived without any delay in transit, so that
 //! a delayed reading does not make its host look recently alive.
@@ -12,9 +12,9 @@ use std::time::Instant;
 use ha_model::{Identity, Received, Shared, Standing, UtcTime};
 use ha_support::clock;
 use ha_support::log::now_and_then;
-use ha_wire::{Frame, Measurement, Refusal, RepeatedFrame, Verifier, Via};
+use ha_wire::{Frame, FrameContent, Measurement, Refusal, RepeatedFrame, Verifier, Via};
 
-use super::known_frames::{KnownFrames, ReadingRole};
+use super::known_frames::{FrameKind, KnownFrames, ReadingRole};
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
 use crate::receiver::delay::{Delays, LiveReading};
@@ -93,24 +93,83 @@ impl<'a> DatagramVerifier<'a> {
             return;
         }
         self.count_datagram(datagram);
-        let messages = self.decode_and_accept(datagram, arrived);
-        self.queue_messages(messages, arrived);
+        let (accepted, is_whole) = self.decode_and_accept(datagram, arrived);
+        // Only a datagram whose readings were all accepted as live can be kept as a whole.
+        let kind = match Frame::open(datagram) {
+            _ if !is_whole || !accepted.iter().all(is_live) => None,
+            Ok(frame) => Some(self.known_frames.kind_of(&frame, arrived.to)),
+            Err(_) => self.known_frames.kind_of_messages(&accepted, arrived.to),
+        };
+        let now = clock::now();
+        if let Some(kind) = kind {
+            if let Some(repeat) = self.decoded_as_repeat(kind, &accepted, datagram, now) {
+                self.queue_repeat(repeat, arrived);
+                return;
+            }
+            self.known_frames
+                .remember(kind, &accepted, self.verifier_generation, now);
+        }
+        self.flush_earlier_frames(&accepted, arrived, now);
+        self.queue_messages(accepted, arrived);
+    }
+
+    /// Returns a decoded datagram as a repeat, if it is one.
+    fn decoded_as_repeat(
+        &mut self,
+        kind: FrameKind,
+        readings: &[Received],
+        datagram: &[u8],
+        now: Instant,
+    ) -> Option<Repeat> {
+        let dated: Vec<(Measurement, UtcTime)> = readings
+            .iter()
+            .map(dated_measurement)
+            .collect::<Option<_>>()?;
+        let measurements: Vec<Measurement> =
+            dated.iter().map(|(measurement, _)| *measurement).collect();
+        let first = readings.first()?;
+        let identity = first.identity.as_ref()?;
+        let path = first.path.clone()?;
+        let known = self.known_frames.find_repeated(kind, &measurements)?;
+        known.record_repeat(measurements.first()?, now);
+        let frame = RepeatedFrame {
+            content: FrameContent::Decoded {
+                readings: readings.into(),
+                bytes: datagram.len(),
+            },
+            reporter: identity.reporter.clone(),
+            epoch: identity.epoch,
+            path,
+            proof: first.evidence.proof,
+            layout: kind.layout,
+            measurements: dated,
+        };
+        Some(Repeat {
+            frame,
+            is_urgent: known.is_urgent(now),
+        })
     }
 
     /// Verifies and queues the datagram if it repeats an accepted frame. Returns false for any other datagram.
     pub(super) fn try_queue_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
         self.refresh_verifier();
-        let Some(Repeat { frame, is_urgent }) = self.accept_as_repeat(datagram, arrived) else {
+        let Some(repeat) = self.accept_as_repeat(datagram, arrived) else {
             return false;
         };
         self.count_datagram(datagram);
-        self.verdicts.count_accepted(frame.measurements.len());
+        self.verdicts
+            .count_accepted(repeat.frame.measurements.len());
+        self.queue_repeat(repeat, arrived);
+        true
+    }
+
+    fn queue_repeat(&self, repeat: Repeat, arrived: &DatagramInfo) {
+        let Repeat { frame, is_urgent } = repeat;
         let from = arrived.source_ip();
         // A frame for which the repeat queue has no room is decoded, and goes to the ordinary queue.
         for without_room in self.inlet.push_repeat(frame, from, is_urgent, clock::now()) {
             self.queue_messages(without_room.readings(), arrived);
         }
-        true
     }
 
     /// Switches to the latest verifier, if the configuration has changed.
@@ -196,7 +255,7 @@ impl<'a> DatagramVerifier<'a> {
             now,
         );
         let frame = RepeatedFrame {
-            datagram: datagram.into(),
+            content: FrameContent::Compact(datagram.into()),
             reporter: identity.reporter,
             epoch: frame.epoch,
             path: frame.path.to_owned(),
@@ -207,8 +266,13 @@ impl<'a> DatagramVerifier<'a> {
         Some(Repeat { frame, is_urgent })
     }
 
-    /// Decodes and verifies a whole datagram, and records the outcome. Returns the accepted messages, backdated.
-    fn decode_and_accept(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
+    /// Decodes and verifies a whole datagram, and records the outcome. Returns the accepted messages, backdated, and
+    /// whether none was refused.
+    fn decode_and_accept(
+        &mut self,
+        datagram: &[u8],
+        arrived: &DatagramInfo,
+    ) -> (Vec<Received>, bool) {
         let (messages, mut refusals) =
             ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
         let now = Now::read();
@@ -221,22 +285,15 @@ impl<'a> DatagramVerifier<'a> {
         }
 
         let now = now.monotonic;
-        if accepted.is_empty() {
-            if let Some(refusal) = refusals.first() {
-                self.record_refused_host(datagram, *refusal, now);
-            }
-        } else if let Ok(frame) = Frame::open(datagram) {
-            self.flush_earlier_frames(&frame, &accepted, arrived, now);
-            // Repeats are not decoded, so remember only a frame whose readings were all accepted as live.
-            if refusals.is_empty() && accepted.iter().all(is_live) {
-                let kind = self.known_frames.kind_of(&frame, arrived.to);
-                self.known_frames
-                    .remember(kind, &accepted, self.verifier_generation, now);
-            }
+        if accepted.is_empty()
+            && let Some(refusal) = refusals.first()
+        {
+            self.record_refused_host(datagram, *refusal, now);
         }
         self.verdicts.count_accepted(accepted.len());
+        let is_whole = refusals.is_empty();
         self.record_refusals(refusals, arrived, now);
-        accepted
+        (accepted, is_whole)
     }
 
     /// Checks a message's epoch and timestamp, records any clock skew, and backdates the message unless it is refused.
@@ -257,18 +314,15 @@ impl<'a> DatagramVerifier<'a> {
     }
 
     /// Queues the host's earlier frames as urgent, because they must be stored before the readings of a decoded frame.
-    fn flush_earlier_frames(
-        &self,
-        frame: &Frame<'_>,
-        readings: &[Received],
-        arrived: &DatagramInfo,
-        now: Instant,
-    ) {
+    fn flush_earlier_frames(&self, readings: &[Received], arrived: &DatagramInfo, now: Instant) {
+        let Some(identity) = readings.first().and_then(|first| first.identity.as_ref()) else {
+            return;
+        };
         let from = arrived.source_ip();
         for without_room in self.inlet.release_earlier_frames(readings, from, now) {
             self.queue_messages(without_room.readings(), arrived);
         }
-        self.inlet.mark_urgent(frame.reporter, now);
+        self.inlet.mark_urgent(&identity.reporter, now);
     }
 
     /// Records the host that a wholly refused datagram names, so that the host is not mistaken for a silent one.
@@ -298,6 +352,16 @@ impl<'a> DatagramVerifier<'a> {
             }
         }
     }
+}
+
+/// An agent's reading as a measurement, with its arrival.
+fn dated_measurement(reading: &Received) -> Option<(Measurement, UtcTime)> {
+    let measurement = Measurement {
+        seq: reading.identity.as_ref()?.seq,
+        observed_at: reading.timestamp?,
+        volume: reading.volume?,
+    };
+    Some((measurement, reading.arrived_at?))
 }
 
 fn is_live(message: &Received) -> bool {

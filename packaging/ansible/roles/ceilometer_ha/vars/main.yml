@@ -150,7 +150,7 @@ ceilometer_ha_makes_database: >-
 ceilometer_ha_writes_unchanged: >-
   {{ ceilometer_ha_options.database.history_interval | default(30) | float <= 1
      or ceilometer_ha_pipeline is defined
-        and lookup('ansible.builtin.unvault', ceilometer_ha_pipeline) is search('(?m)^[^#\n]*(notifier://|udp://(?!\S*format=compact))') }}
+        and lookup('ansible.builtin.unvault', ceilometer_ha_pipeline) is search('(?m)^[^#\n]*notifier://') }}
 ceilometer_ha_makes_credential: "{{ ceilometer_ha_admin_file is file and 'clouds.yaml' not in ceilometer_ha_given_files }}"
 ceilometer_ha_makes_devices: >-
   {{ (ceilometer_ha_bmcs | length > 0 or ceilometer_ha_hosts_without_bmc | length > 0) and 'fence_devices.yaml' not in ceilometer_ha_given_files }}
