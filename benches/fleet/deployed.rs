@@ -16,7 +16,7 @@ use crate::controllers::{COLLECTOR, command, with_cores};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::mariadb::Server;
 use crate::support::process::Process;
-use crate::support::run;
+use crate::support::{rabbitmq, run};
 
 const CONTROLLERS: usize = 3;
 const FIRST_PORT: usize = 4953;
@@ -36,16 +36,21 @@ const SERVER: [&str; 5] = [
 const NOT_UP: &str =
     "SELECT count(*) FROM ha_present WHERE meter = 'storage_connectivity' AND verdict <> 'up'";
 
-/// `format` is that of the hosts' datagrams.
+/// `format` is that of the hosts' datagrams. They send none if the backend is `rabbitmq`.
 pub(super) fn measure(fleet: Run, format: &str, is_lossy: bool, has_outage: bool) {
     isolate_network(is_lossy);
     let sites = Vec::from_iter((0..CONTROLLERS).map(|_| Loopback::new()));
     let directory = sites[0].path("database");
     fs::create_dir_all(&directory).unwrap();
     let mut server = Server::start_in(&directory, &SERVER);
+    let broker = (fleet.backend == "rabbitmq").then(rabbitmq::Server::start);
+    let transport_url = broker
+        .as_ref()
+        .map(|broker| format!("transport_url = {}", broker.url()))
+        .unwrap_or_default();
     let configs = Vec::from_iter(sites.iter().enumerate().map(|(number, site)| {
         site.collector_config(&format!(
-            "udp_address = 0.0.0.0\nudp_port = {}\n[DEFAULT]\nhost = ctl-{number}\n[decider]\nhttp_listen = {}\n\
+            "udp_address = 0.0.0.0\nudp_port = {}\n[DEFAULT]\nhost = ctl-{number}\n{transport_url}\n[decider]\nhttp_listen = {}\n\
              [database]\nconnection = {}\nhistory_interval = 30\nsparse_history = true",
             FIRST_PORT + number,
             site.http_address(Daemon::Decider),
@@ -85,10 +90,14 @@ pub(super) fn measure(fleet: Run, format: &str, is_lossy: bool, has_outage: bool
             )
         })
     });
+    let publishers: Vec<String> = match broker {
+        Some(_) => vec!["--publisher=notifier://".to_owned()],
+        None => paths.collect(),
+    };
     let mut simulation = Command::new(env!("CARGO_BIN_EXE_compute-ha"));
     simulation
         .args(options.split(' '))
-        .args(paths)
+        .args(publishers)
         .arg("--config-file")
         .arg(&configs[0]);
     let simulation = Process::start(&mut simulation, &sites[0].path("fleet.log"));

@@ -10,7 +10,7 @@
 //! | `two`, `three` | Every host sends to that many collectors. |
 //! | `faults` | A database server is killed, and its replacement suspended. Standalone MariaDB is also made read-only for a while, and its disk is filled. |
 //! | `ratio` | Compares the cost of one, two and three collectors instead, and kills one of them. |
-//! | `deployed` | Measures the writes of an idle fleet as the playbook deploys it instead; needs root. With `loss`, 1 % of the datagrams are lost and five hosts are off. With `outage`, the database and then a collector fail. With `ceilometer`, the hosts send Ceilometer's format. |
+//! | `deployed` | Measures the writes of an idle fleet as the playbook deploys it instead; needs root. With `loss`, 1 % of the datagrams are lost and five hosts are off. With `outage`, the database and then a collector fail. With `ceilometer`, the hosts send Ceilometer's format. The database is always MariaDB, also after `rabbitmq`. |
 //! | `recovery` | Times the recovery from a fast start and from a database outage instead. |
 //!
 //! Collectors run with the packaged priority (if run as root) and the packaged allocator, which `make bench` installs.

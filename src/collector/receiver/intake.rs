@@ -272,6 +272,23 @@ impl Inlet {
         self.0.quiet_route.get_or_init(|| route);
     }
 
+    /// Offers a frame to the quiet route. Returns the host's frames that must be stored, which may include earlier ones
+    /// that the route had kept.
+    pub(super) fn offer(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
+        match self.0.quiet_route.get() {
+            Some(route) => route.offer(frame),
+            None => vec![frame],
+        }
+    }
+
+    /// Tells the quiet route of readings that are no repeat. Returns the frames that must be stored before them.
+    pub(super) fn announce(&self, readings: &[Received]) -> Vec<RepeatedFrame> {
+        let route = self.0.quiet_route.get();
+        route
+            .map(|route| route.announce(readings))
+            .unwrap_or_default()
+    }
+
     /// Queues a repeated frame, unless the quiet route keeps it. Returns the frames for which the queue has no room.
     pub(super) fn push_repeat(
         &self,
@@ -280,11 +297,7 @@ impl Inlet {
         is_urgent: bool,
         at: Instant,
     ) -> Vec<RepeatedFrame> {
-        // The route returns the host's frames that must be stored, which may include earlier ones that it had kept.
-        let frames = match self.0.quiet_route.get() {
-            Some(route) => route.offer(frame),
-            None => vec![frame],
-        };
+        let frames = self.offer(frame);
         self.queue_frames(frames, from, is_urgent, at)
     }
 
@@ -296,10 +309,7 @@ impl Inlet {
         from: Option<IpAddr>,
         at: Instant,
     ) -> Vec<RepeatedFrame> {
-        let Some(route) = self.0.quiet_route.get() else {
-            return Vec::new();
-        };
-        let earlier_frames = route.announce(readings);
+        let earlier_frames = self.announce(readings);
         let is_urgent = true;
         self.queue_frames(earlier_frames, from, is_urgent, at)
     }

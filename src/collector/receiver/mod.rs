@@ -9,6 +9,7 @@ mod fair_queue;
 pub(crate) mod frontier;
 pub mod health;
 pub(crate) mod intake;
+mod known_frames;
 pub(crate) mod latest_state;
 pub(crate) mod receipt;
 mod refused;

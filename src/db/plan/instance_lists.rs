@@ -54,10 +54,11 @@ pub(crate) struct Repeat {
     pub(crate) repeats: i64,
     pub(crate) observed_at: i64,
     pub(crate) received_at: i64,
-    /// The timestamp of this poll if history samples were due and were taken from it. The instances' own rows are not
-    /// rewritten, so the `instance.round` row records that time for them.
-    pub(crate) sampled_at: Option<i64>,
 }
+
+/// The timestamp of a poll from which history samples were taken, if they were. The instances' own rows are not
+/// rewritten, so the `instance.round` row records that time for them.
+pub(crate) type SampledAt = Option<i64>;
 
 /// A stored state that [concerns](concerns_list) its host's instance list.
 #[derive(Debug)]
@@ -92,7 +93,7 @@ pub(crate) struct InstancePoll<'r, 'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepeatDetection {
     On,
-    /// Every poll is written row by row. This is for readings that are not known to be new.
+    /// Every poll is written row by row.
     Off,
 }
 
@@ -175,11 +176,10 @@ impl<'r, 'a> Arrival<'r, 'a> {
         } else {
             *meter == meters::INSTANCE_STATE.name
         };
-        let updates_state = novelty == Novelty::New && row.held_back.is_none();
         let is_of_poll = reading.order == ReadingOrder { seq, ..round.order }
             && reading.observed_at == round.observed_at
             && reading.interval == round.interval;
-        has_expected_meter && updates_state && is_of_poll
+        has_expected_meter && novelty == Novelty::New && is_of_poll
     }
 }
 
@@ -250,6 +250,11 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
             digest: digest.finish(),
             paths: paths?.into_iter().cloned().collect(),
         })
+    }
+
+    /// Whether it may update the current state, as opposed to coming from a backlog.
+    fn is_live(&self) -> bool {
+        self.rows.iter().all(|row| row.held_back.is_none())
     }
 
     pub(crate) fn reading_count(&self) -> usize {
@@ -359,21 +364,30 @@ impl InstanceList {
             && first.is_some_and(|first| first.order > self.order)
             && round.observed_at.unix_micros() > self.observed_at;
         let is_in_time = (self.received_at..=expires_at).contains(&round.received_at);
-        is_same && is_later && is_in_time
+        poll.is_live() && is_same && is_later && is_in_time
     }
 
-    /// Records a poll that repeats this list, and adds its readings that become history samples to `history`.
+    /// Whether a poll has the same content as this list, and can matter only for history. It is then the latest repeat
+    /// again, from another transport, or comes from a backlog.
+    pub(crate) fn is_copied_by(&self, poll: &InstancePoll<'_, '_>) -> bool {
+        let is_same = poll.digest == self.digest && poll.round.order.epoch == self.order.epoch;
+        let is_current_backlog = !poll.is_live() && poll.round.order > self.order;
+        is_same && (poll.round.order == self.order || is_current_backlog)
+    }
+
+    /// Adds the readings of a repeat or a copy that become history samples to `history`. Returns the poll's timestamp if
+    /// it has become the instances' latest sample.
     ///
     /// Returns None if the poll must be stored in full after all. That happens when history samples are due and the
     /// budget allows them, because each state's own row records its latest sample. With the quiet route, only first
     /// samples need that: the `instance.round` row records the time of later ones for all instances.
-    pub(crate) fn record_repeat(
+    pub(crate) fn select_samples(
         &mut self,
         poll: &InstancePoll<'_, '_>,
         downsampling: Downsampling,
         uses_quiet_route: bool,
         history: &mut HistorySelection,
-    ) -> Option<Repeat> {
+    ) -> Option<SampledAt> {
         let round = &poll.round;
         let (round_row, instances) = poll.rows.split_last()?;
         let by_meter = [
@@ -404,12 +418,6 @@ impl InstanceList {
             }
         }
         history.rows.extend(samples);
-        Some(self.count_repeat(round, sampled_at))
-    }
-
-    /// Advances the list to a repeated poll that ends with the reading `round`, and returns the values for its row.
-    /// `sampled_at` is the poll's timestamp if history samples were taken from it.
-    fn count_repeat(&mut self, round: &AgentReading<'_>, sampled_at: Option<i64>) -> Repeat {
         if let Some(at) = sampled_at {
             if let Some(sample) = &mut self.instance_sample {
                 sample.at = at;
@@ -418,6 +426,12 @@ impl InstanceList {
                 sample.at = at;
             }
         }
+        Some(sampled_at)
+    }
+
+    /// Advances the list to a poll that repeats it, and returns the values for its row.
+    pub(crate) fn count_repeat(&mut self, poll: &InstancePoll<'_, '_>) -> Repeat {
+        let round = &poll.round;
         self.repeats += 1;
         self.order = round.order;
         self.observed_at = round.observed_at.unix_micros();
@@ -427,7 +441,6 @@ impl InstanceList {
             repeats: self.repeats,
             observed_at: self.observed_at,
             received_at: self.received_at,
-            sampled_at,
         }
     }
 }

@@ -12,7 +12,7 @@ use super::state::state_rows::reporter_key;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, HistorySelection, StateChange, StateKey};
-use crate::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
+use crate::plan::instance_lists::{InstancePoll, Repeat, SampledAt, concerns_list};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, UpdateClauses, table};
@@ -78,7 +78,6 @@ impl FromRow for RepeatedRound {
                 repeats: row.read()?,
                 observed_at: row.read()?,
                 received_at: row.read()?,
-                sampled_at: None,
             },
         })
     }
@@ -124,10 +123,10 @@ impl Transaction {
         let mut sampled = Vec::new();
         for (host, poll) in all {
             if let Some(poll) = &poll
-                && let Some(repeat) = self.try_record_repeat(host, poll, history).await?
+                && let Some((repeat, sampled_at)) = self.try_record_repeat(host, poll, history)
             {
-                repeats.push(repeat_columns(host, repeat));
-                if let Some(at) = repeat.sampled_at {
+                repeats.extend(repeat.map(|repeat| repeat_columns(host, repeat)));
+                if let Some(at) = sampled_at {
                     sampled.push(vec![("key_observer", host.into()), ("at", at.into())]);
                 }
                 polls.repeated.push(host);
@@ -179,27 +178,23 @@ impl Transaction {
         }
     }
 
-    /// Records a poll as a repeat in its host's cached instance list. Returns None if the poll does not repeat that
-    /// list, or must be written row by row anyway.
-    async fn try_record_repeat(
+    /// Records a poll in its host's cached instance list. Returns None if the poll differs from that list, or must be
+    /// written row by row anyway. A mere copy has no [`Repeat`].
+    fn try_record_repeat(
         &mut self,
         host: &str,
         poll: &InstancePoll<'_, '_>,
         history: &mut HistorySelection,
-    ) -> Result<Option<Repeat>, StoreError> {
-        let list = self
-            .cache
-            .reporter(host)
-            .and_then(|known| known.instances.as_ref());
-        let is_repeat = list.is_some_and(|list| list.is_repeated_by(poll, self.uses_quiet_route));
-        if !is_repeat {
-            return Ok(None);
+    ) -> Option<(Option<Repeat>, SampledAt)> {
+        let list = self.cache.reporter_mut(host).instances.as_mut()?;
+        let is_repeat = list.is_repeated_by(poll, self.uses_quiet_route);
+        let is_copy = self.uses_quiet_route && list.is_copied_by(poll);
+        if !is_repeat && !is_copy {
+            return None;
         }
-        let list = self.cache.reporter_mut(host).instances.as_mut();
-        let Some(list) = list else {
-            return Ok(None);
-        };
-        Ok(list.record_repeat(poll, self.downsampling, self.uses_quiet_route, history))
+        let sampled_at =
+            list.select_samples(poll, self.downsampling, self.uses_quiet_route, history)?;
+        Some((is_repeat.then(|| list.count_repeat(poll)), sampled_at))
     }
 
     /// Moves the repeats from each host's `instance.round` row into the rows of its instances. The view `ha_present`
@@ -260,7 +255,6 @@ fn repeat_columns(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
         repeats,
         observed_at,
         received_at,
-        sampled_at: _,
     } = repeat;
     vec![
         ("key_observer", host.into()),

@@ -19,7 +19,7 @@ use crate::plan::batch::{self, Deduplicated, HistorySelection, Windows, distinct
 use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSampleAllowance;
 use crate::plan::instance_lists::RepeatDetection;
-use crate::plan::liveness::listening::Receptions;
+use crate::plan::liveness::listening::{Receptions, is_broker};
 use crate::plan::quarantine::bisect::BatchPart;
 use crate::plan::quiet::{QuietFrames, RegisteredHosts};
 use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
@@ -161,6 +161,7 @@ impl Transaction {
         mut rows: Vec<Row<'a>>,
         report: &mut StoreReport,
     ) -> Result<CheckedRows<'a>, StoreError> {
+        report.duplicates += self.drop_copies_of_kept_readings(&mut rows);
         self.set_arrival_times(&mut rows);
         let registered = self.read_registrations_and_backdate(&mut rows).await?;
         let left_to_other_collectors = self.claim_hosts_or_drop_copies(&mut rows).await?;
@@ -174,7 +175,14 @@ impl Transaction {
         report.closed_gaps += batch::close_gaps(&mut windows);
         report.stored += deduplicated.new.len();
         report.duplicates += deduplicated.duplicates.len();
+        // The quiet route hands back readings of RabbitMQ's live queue. Their history may be stored, but not their state.
+        let is_from_live_queue = |row: &mut Row<'_>| {
+            row.live().is_some() && row.received.path.as_deref().is_some_and(is_broker)
+        };
         if self.uses_quiet_route {
+            deduplicated
+                .new
+                .extend(deduplicated.duplicates.extract_if(.., is_from_live_queue));
             self.drop_instance_copies(&mut deduplicated).await?;
         }
         Ok(CheckedRows {
@@ -182,6 +190,17 @@ impl Transaction {
             windows,
             registered,
         })
+    }
+
+    /// Removes the rows of RabbitMQ's history queue that the quiet route accounts for, and returns their number.
+    fn drop_copies_of_kept_readings(&self, rows: &mut Vec<Row<'_>>) -> usize {
+        let is_copy = |row: &mut Row<'_>| {
+            row.held_back == Some(HeldBack::Backlog)
+                && row
+                    .reading
+                    .is_some_and(|reading| self.quiet_frames.lock().has_kept_from_broker(&reading))
+        };
+        rows.extract_if(.., is_copy).count()
     }
 
     /// Returns the new rows that become history samples. If a row replaces a datagram in memory as the sample of its
@@ -248,10 +267,14 @@ impl Transaction {
         // here.
         self.downsampling = Downsampling::default();
         self.catch_up_states(&deduplicated, &registered).await?;
-        // Do not treat an instance poll as a repeat of the stored one, because these readings may be only part of it.
-        // The rest may already be stored, or may arrive later from a backlog.
+        // Without the quiet route, each instance's row records its own history samples, and must be current for that.
+        let detection = if self.uses_quiet_route {
+            RepeatDetection::On
+        } else {
+            RepeatDetection::Off
+        };
         let changes = self
-            .plan_state_changes(&deduplicated, RepeatDetection::Off, &mut report)
+            .plan_state_changes(&deduplicated, detection, &mut report)
             .await?;
         self.put_current_state(&deduplicated, changes, &windows, &mut report)
             .await?;

@@ -16,4 +16,5 @@ mod slow {
     mod notifier;
     mod nova_events;
     mod silence;
+    mod unchanged;
 }

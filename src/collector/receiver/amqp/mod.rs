@@ -14,6 +14,7 @@
 mod acks;
 mod consumer;
 pub(crate) mod events;
+mod live;
 pub mod nova_events;
 mod quarantine;
 mod queues;
@@ -32,6 +33,7 @@ use self::quarantine::Quarantine;
 use self::session::{ConsumerState, Session};
 use super::delay::Delays;
 use super::intake::Inlet;
+use super::known_frames::KnownFrames;
 
 impl Consumer {
     /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received
@@ -53,6 +55,7 @@ impl Consumer {
         let mut state = ConsumerState {
             inlet: Some(inlet),
             delays: Delays::default(),
+            known: KnownFrames::default(),
             backoff: Backoff::up_to(PAUSE_LIMIT),
         };
         loop {

@@ -22,16 +22,21 @@ use tokio::sync::watch;
 
 use super::super::delay::Delays;
 use super::super::intake::{DROPPED, Inlet};
+use super::super::known_frames::KnownFrames;
 use super::super::receipt::{Receipt, Settled, Tickets, receipts};
 use super::acks::Unacked;
 use super::consumer::{ConsumeError, Consumer, stopped};
+use super::live::without_kept;
 use super::quarantine::Quarantine;
 use super::queues;
-use super::subscription::{Subscription, send_ack};
+use super::subscription::{Subscription, arbitrary_priority, send_ack};
 
 /// Maximum number of bytes read from the live queue before yielding to other tasks. The history consumer yields after
 /// each message, so current state has priority under load.
 const LIVE_BYTES_AT_ONCE: usize = 1 << 20;
+/// The prefetch count of the live queue. Live deliveries are acknowledged immediately, so a small value is enough to
+/// keep the connection busy.
+const LIVE_PREFETCH: u16 = 100;
 /// Maximum number of messages of one body that are processed before yielding to other tasks.
 const CHUNK_MAX: usize = 256;
 
@@ -47,6 +52,8 @@ pub(super) struct ConsumerState {
     pub(super) inlet: Option<Inlet>,
     /// The senders' clock offsets, which show how long a message has waited while the consumer was disconnected.
     pub(super) delays: Delays,
+    /// The latest reading of each state from the live queue.
+    pub(super) known: KnownFrames,
     /// The pause before the next connection attempt.
     pub(super) backoff: Backoff,
 }
@@ -69,6 +76,7 @@ impl Session<'_> {
         let ConsumerState {
             inlet,
             delays,
+            known,
             backoff,
         } = state;
         let Some(open_inlet) = inlet.as_ref() else {
@@ -98,7 +106,7 @@ impl Session<'_> {
                 Ok(()) => Ending::Failed(history.cancelled_error(self.link)),
                 Err(error) => Ending::Failed(error.into()),
             },
-            error = self.consume_live(&mut live, delays, open_inlet) => Ending::Failed(error),
+            error = self.consume_live(&mut live, delays, known, open_inlet) => Ending::Failed(error),
             error = self.consume_history(&mut history, &tickets, &unacked, open_inlet, quarantine) => {
                 Ending::Failed(error)
             }
@@ -134,8 +142,14 @@ impl Session<'_> {
             self.link.purge(&live.name).await?;
         }
         // Subscribe to the live queue first, so that no new reading arrives only as history.
-        let live = Subscription::start_live(self.link, &live.name).await?;
-        let history = Subscription::start(self.link, &history.name, *prefetch).await?;
+        let priority = arbitrary_priority();
+        let live =
+            Subscription::start_with_priority(self.link, &live.name, LIVE_PREFETCH, priority)
+                .await?;
+        // The collector that has seen a reading in the live queue can skip its copy.
+        let history =
+            Subscription::start_with_priority(self.link, &history.name, *prefetch, priority)
+                .await?;
         Ok((history, live))
     }
 
@@ -225,6 +239,7 @@ impl Session<'_> {
         &self,
         subscription: &mut Subscription,
         delays: &mut Delays,
+        known: &mut KnownFrames,
         inlet: &Inlet,
     ) -> ConsumeError {
         loop {
@@ -232,14 +247,14 @@ impl Session<'_> {
                 Ok(delivery) => delivery,
                 Err(error) => return error,
             };
-            self.queue_states(&delivery, delays, inlet);
+            self.queue_states(&delivery, delays, known, inlet);
             let mut bytes = delivery.data.len();
             // The deliveries that have already arrived share one acknowledgement.
             while bytes < LIVE_BYTES_AT_ONCE
                 && let Some(next) = subscription.try_next()
             {
                 delivery = next;
-                self.queue_states(&delivery, delays, inlet);
+                self.queue_states(&delivery, delays, known, inlet);
                 bytes += delivery.data.len();
             }
             if let Err(error) = subscription.acknowledge_up_to(delivery.delivery_tag).await {
@@ -250,7 +265,13 @@ impl Session<'_> {
     }
 
     /// Verifies a delivery from the live queue, and queues its readings as updates of the current state.
-    fn queue_states(&self, delivery: &Delivery, delays: &mut Delays, inlet: &Inlet) {
+    fn queue_states(
+        &self,
+        delivery: &Delivery,
+        delays: &mut Delays,
+        known: &mut KnownFrames,
+        inlet: &Inlet,
+    ) {
         let Consumer { topic, events, .. } = self.consumer;
         let wall = clock::utc();
         let now = clock::now();
@@ -273,7 +294,8 @@ impl Session<'_> {
             delays.backdate(&mut message, now, wall);
             Some(message)
         });
-        let lost = inlet.push_states(accepted, now);
+        let changed = without_kept(accepted.collect(), delivery.data.len(), known, inlet, now);
+        let lost = inlet.push_states(changed, now);
         DROPPED.add(&["state_lost"], lost);
     }
 

@@ -16,9 +16,6 @@ use lapin::{Channel, Consumer as Deliveries};
 use super::acks::Ack;
 use super::consumer::ConsumeError;
 
-/// The prefetch count of the live queue. Live deliveries are acknowledged immediately, so a small value is enough to
-/// keep the connection busy.
-const LIVE_PREFETCH: u16 = 100;
 /// How often an idle consumer checks that the broker and queue still exist. A hung broker sends nothing, and AMQP
 /// heartbeats may be disabled.
 const IDLE_CHECK_EVERY: Duration = Duration::from_secs(15);
@@ -41,18 +38,16 @@ impl Subscription {
         Self::start_with_arguments(link, queue, prefetch, FieldTable::default()).await
     }
 
-    /// Starts consuming from the live queue, whose messages update the current state, with a priority that no other
-    /// collector is likely to have.
-    ///
-    /// With distinct priorities, one collector receives the messages of all hosts until it falls behind. With
-    /// round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
-    /// receive only the other hosts and wrongly report that host as silent.
-    pub(super) async fn start_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
-        // The current time in microseconds serves as an arbitrary number that differs between collectors.
-        let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
+    /// Like [`Self::start`]. The consumer with the highest priority gets all messages until it falls behind.
+    pub(super) async fn start_with_priority(
+        link: &Link,
+        queue: &str,
+        prefetch: u16,
+        priority: i64,
+    ) -> Result<Self, BrokerError> {
         let mut arguments = FieldTable::default();
         arguments.insert("x-priority".into(), AMQPValue::LongLongInt(priority));
-        Self::start_with_arguments(link, queue, LIVE_PREFETCH, arguments).await
+        Self::start_with_arguments(link, queue, prefetch, arguments).await
     }
 
     async fn start_with_arguments(
@@ -124,6 +119,14 @@ impl Subscription {
             queue: self.queue.clone(),
         }
     }
+}
+
+/// Returns a consumer priority that no other collector is likely to have.
+///
+/// With round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
+/// receive only the other hosts and wrongly report that host as silent.
+pub(super) fn arbitrary_priority() -> i64 {
+    clock::utc().unix_micros() % i64::from(i32::MAX)
 }
 
 /// Sends an acknowledgement or rejection to the broker.

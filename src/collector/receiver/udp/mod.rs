@@ -4,7 +4,6 @@
 //! authenticates them and queues them for the database writer (`verification`). A compact frame that repeats an earlier
 //! one (`known_frames`) is queued without being decoded.
 
-mod known_frames;
 mod shedding;
 mod socket;
 mod verification;

@@ -14,12 +14,12 @@ use ha_support::clock;
 use ha_support::log::now_and_then;
 use ha_wire::{Frame, FrameContent, Measurement, Refusal, RepeatedFrame, Verifier, Via};
 
-use super::known_frames::{FrameKind, KnownFrames, ReadingRole};
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
 use crate::receiver::delay::{Delays, LiveReading};
 use crate::receiver::health::ReceiverHealth;
 use crate::receiver::intake::{Inlet, Lost};
+use crate::receiver::known_frames::{KnownFrames, ReadingRole, Repeat};
 use crate::receiver::verdicts::Verdicts;
 
 /// Verifies the datagrams of one socket.
@@ -37,13 +37,6 @@ pub(super) struct DatagramVerifier<'a> {
     /// The senders' clock offsets, from which the transit delay of each reading is estimated.
     delays: Delays,
     known_frames: KnownFrames,
-}
-
-/// An accepted repeat.
-struct Repeat {
-    frame: RepeatedFrame,
-    /// Whether the frame must be stored without waiting for others.
-    is_urgent: bool,
 }
 
 /// The current time on both clocks.
@@ -98,11 +91,16 @@ impl<'a> DatagramVerifier<'a> {
         let kind = match Frame::open(datagram) {
             _ if !is_whole || !accepted.iter().all(is_live) => None,
             Ok(frame) => Some(self.known_frames.kind_of(&frame, arrived.to)),
-            Err(_) => self.known_frames.kind_of_messages(&accepted, arrived.to),
+            Err(_) => self
+                .known_frames
+                .kind_of_messages(&accepted, Some(arrived.to)),
         };
         let now = clock::now();
         if let Some(kind) = kind {
-            if let Some(repeat) = self.decoded_as_repeat(kind, &accepted, datagram, now) {
+            if let Some(repeat) =
+                self.known_frames
+                    .decoded_as_repeat(kind, &accepted, datagram.len(), now)
+            {
                 self.queue_repeat(repeat, arrived);
                 return;
             }
@@ -111,43 +109,6 @@ impl<'a> DatagramVerifier<'a> {
         }
         self.flush_earlier_frames(&accepted, arrived, now);
         self.queue_messages(accepted, arrived);
-    }
-
-    /// Returns a decoded datagram as a repeat, if it is one.
-    fn decoded_as_repeat(
-        &mut self,
-        kind: FrameKind,
-        readings: &[Received],
-        datagram: &[u8],
-        now: Instant,
-    ) -> Option<Repeat> {
-        let dated: Vec<(Measurement, UtcTime)> = readings
-            .iter()
-            .map(dated_measurement)
-            .collect::<Option<_>>()?;
-        let measurements: Vec<Measurement> =
-            dated.iter().map(|(measurement, _)| *measurement).collect();
-        let first = readings.first()?;
-        let identity = first.identity.as_ref()?;
-        let path = first.path.clone()?;
-        let known = self.known_frames.find_repeated(kind, &measurements)?;
-        known.record_repeat(measurements.first()?, now);
-        let frame = RepeatedFrame {
-            content: FrameContent::Decoded {
-                readings: readings.into(),
-                bytes: datagram.len(),
-            },
-            reporter: identity.reporter.clone(),
-            epoch: identity.epoch,
-            path,
-            proof: first.evidence.proof,
-            layout: kind.layout,
-            measurements: dated,
-        };
-        Some(Repeat {
-            frame,
-            is_urgent: known.is_urgent(now),
-        })
     }
 
     /// Verifies and queues the datagram if it repeats an accepted frame. Returns false for any other datagram.
@@ -352,16 +313,6 @@ impl<'a> DatagramVerifier<'a> {
             }
         }
     }
-}
-
-/// An agent's reading as a measurement, with its arrival.
-fn dated_measurement(reading: &Received) -> Option<(Measurement, UtcTime)> {
-    let measurement = Measurement {
-        seq: reading.identity.as_ref()?.seq,
-        observed_at: reading.timestamp?,
-        volume: reading.volume?,
-    };
-    Some((measurement, reading.arrived_at?))
 }
 
 fn is_live(message: &Received) -> bool {

@@ -16,6 +16,7 @@ use super::stored::{NewRegistration, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
 use crate::plan::history::downsampling::Downsampling;
+use crate::plan::liveness::listening::is_broker;
 use crate::plan::rows::{AgentReading, ReadingOrder};
 use crate::plan::seq_set::{MAX_GAPS, SeqSet};
 
@@ -93,7 +94,11 @@ impl DueSamples {
 /// What a collector keeps in memory about one host.
 #[derive(Debug, Default)]
 pub(super) struct Host {
+    /// Sorted by layout.
     series: Vec<Series>,
+    /// The epoch and sequence numbers of the readings from RabbitMQ that were kept and are no samples, until `ha_seen`
+    /// has them. Their copies in the history queue need no write.
+    kept_from_broker: (i64, SeqSet),
     /// The registrations that record when anything last arrived from the host, one for each path and epoch. Each
     /// follows the watermark with the shortest timeout among the path's series. A watermark with a longer timeout would
     /// keep reporting that a dead host may have been seen.
@@ -126,6 +131,19 @@ impl Host {
         };
         let ended = series.keep_or_forward(frame, downsampling, pending_max, to_store);
         self.ended_registrations.extend(ended);
+        if is_broker(&series.path)
+            && let Some(kept) = series.newest_pending()
+            && !kept.begins_period
+        {
+            let (epoch, seqs) = &mut self.kept_from_broker;
+            if *epoch != series.epoch || seqs.size_in_ranges() > MAX_GAPS {
+                *epoch = series.epoch;
+                *seqs = SeqSet::default();
+            }
+            for seq in seqs_of(&kept.frame) {
+                seqs.insert(seq);
+            }
+        }
 
         // A forwarded frame is the last in `to_store`. If it begins a new run, it interrupts the other series that
         // report one of its states. Their pending frames are older, so they are inserted before it.
@@ -143,6 +161,7 @@ impl Host {
     /// A host with two paths sends each frame about its instances twice. The second copy would only show that its path
     /// works, so it is redundant if another series on that path already shows this.
     fn series_with_original_of(&mut self, frame: &RepeatedFrame) -> Option<&mut Series> {
+        let index = position_of(&self.series, frame, |series| series.has_copy_of(frame)).ok()?;
         let is_path_working = self
             .series
             .iter()
@@ -150,9 +169,13 @@ impl Host {
         if !is_path_working {
             return None;
         }
-        self.series
-            .iter_mut()
-            .find(|series| series.has_copy_of(frame))
+        self.series.get_mut(index)
+    }
+
+    /// Whether this reading came through RabbitMQ's live queue, and needs no write.
+    pub(super) fn has_kept_from_broker(&self, order: ReadingOrder) -> bool {
+        let (epoch, seqs) = &self.kept_from_broker;
+        *epoch == order.epoch && seqs.contains(order.seq.unsigned_abs())
     }
 
     /// Interrupts the series that the frame `by` supersedes, and adds their kept frames to `to_store`.
@@ -239,6 +262,7 @@ impl Host {
         self.series.iter_mut().for_each(Series::on_commit);
         if self.is_due_being_stored {
             self.due = DueSamples::default();
+            self.kept_from_broker = Default::default();
             self.is_due_being_stored = false;
         }
     }
@@ -480,19 +504,34 @@ fn find_or_add_series<'s>(
     frame: &RepeatedFrame,
     downsampling: Downsampling,
 ) -> Option<&'s mut Series> {
-    let existing = all
+    let index = match position_of(all, frame, |series| series.path == frame.path) {
+        Ok(index) => index,
+        Err(_) if all.len() >= SERIES_MAX => return None,
+        Err(index) => {
+            // Grow by one series only, since `insert` would reserve room for more on every host.
+            all.reserve_exact(1);
+            all.insert(index, Series::new(frame, downsampling));
+            index
+        }
+    };
+    all.get_mut(index)
+}
+
+/// The index of a wanted series with the frame's layout, or else the index at which to insert one.
+fn position_of(
+    all: &[Series],
+    frame: &RepeatedFrame,
+    is_wanted: impl Fn(&Series) -> bool,
+) -> Result<usize, usize> {
+    let first = all.partition_point(|series| series.layout < frame.layout);
+    let mut of_layout = all
         .iter()
-        .position(|series| series.layout == frame.layout && series.path == frame.path);
-    if let Some(index) = existing {
-        return all.get_mut(index);
-    }
-    if all.len() >= SERIES_MAX {
-        return None;
-    }
-    // Grow by one series only, since `push` would reserve room for more on every host.
-    all.reserve_exact(1);
-    all.push(Series::new(frame, downsampling));
-    all.last_mut()
+        .skip(first)
+        .take_while(|series| series.layout == frame.layout);
+    of_layout
+        .position(is_wanted)
+        .map(|offset| first + offset)
+        .ok_or(first)
 }
 
 /// The sequence numbers of a frame's readings.

@@ -440,6 +440,12 @@ impl QuietFrames {
             .repeat_before(stored, next.order, clock)
     }
 
+    /// Whether a reading from RabbitMQ's history queue is a copy of one that was kept, and is no history sample.
+    pub(crate) fn has_kept_from_broker(&self, reading: &AgentReading<'_>) -> bool {
+        let host = self.hosts.get(reading.reporter);
+        host.is_some_and(|host| host.has_kept_from_broker(reading.order))
+    }
+
     /// Whether the writer can skip recording in `ha_path` that a reading arrived over this path.
     ///
     /// It can if a watermark already records more frequent arrivals of the same host on that path. For example, a poll

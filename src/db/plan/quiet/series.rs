@@ -679,6 +679,10 @@ impl Series {
         }
     }
 
+    pub(super) fn newest_pending(&self) -> Option<&KeptFrame> {
+        self.pending.last()
+    }
+
     pub(super) fn pending_readings(&self) -> usize {
         self.pending
             .iter()

@@ -50,9 +50,18 @@ fn wait_for(site: &Loopback, expected: [&str; 2], seconds: u64) {
 
 #[test]
 fn no_host_is_reported_silent_when_the_broker_or_a_consumer_hangs() {
+    assert_no_false_silence(0);
+}
+
+#[test]
+fn no_host_is_reported_silent_either_if_unchanged_readings_are_not_stored() {
+    assert_no_false_silence(30);
+}
+
+fn assert_no_false_silence(history_interval: u32) {
     let (server, site, other) = (Server::start(), Loopback::new(), Loopback::new());
     let lines = format!(
-        "[database]\nconnection = sqlite:///{}\n[DEFAULT]\ntransport_url = {}\n",
+        "[database]\nhistory_interval = {history_interval}\nconnection = sqlite:///{}\n[DEFAULT]\ntransport_url = {}\n",
         site.database().display(),
         server.url()
     );

@@ -147,10 +147,7 @@ ceilometer_ha_makes_database: >-
   {{ ceilometer_ha_database_servers | length > 0
      and ceilometer_ha_options.database | default({}) | select('in', ['connection', 'connection_file']) | list | length == 0 }}
 # Whether the collectors store every reading; see "Unchanged readings" in docs/reference/database.md.
-ceilometer_ha_writes_unchanged: >-
-  {{ ceilometer_ha_options.database.history_interval | default(30) | float <= 1
-     or ceilometer_ha_pipeline is defined
-        and lookup('ansible.builtin.unvault', ceilometer_ha_pipeline) is search('(?m)^[^#\n]*notifier://') }}
+ceilometer_ha_writes_unchanged: "{{ ceilometer_ha_options.database.history_interval | default(30) | float <= 1 }}"
 ceilometer_ha_makes_credential: "{{ ceilometer_ha_admin_file is file and 'clouds.yaml' not in ceilometer_ha_given_files }}"
 ceilometer_ha_makes_devices: >-
   {{ (ceilometer_ha_bmcs | length > 0 or ceilometer_ha_hosts_without_bmc | length > 0) and 'fence_devices.yaml' not in ceilometer_ha_given_files }}

@@ -1,6 +1,6 @@
 //! Remembers accepted frames, so that later frames with the same states can be recognised without decoding them.
 //!
-//! A datagram in Ceilometer's format is treated as a frame, once it has been decoded.
+//! A datagram in Ceilometer's format, or a reading from RabbitMQ, is treated as a frame once it has been decoded.
 //!
 //! A frame's *layout* is everything except the measurements and the delivery path: which meters, resources and metadata
 //! it reports. Some meters report a state, such as whether storage is reachable, while others, such as a round-trip
@@ -22,7 +22,7 @@ use ha_model::{
     INTERVAL, INTERVAL_SECONDS_MAX, Proof, Received, UtcTime, believed_for, declared_interval,
     meters,
 };
-use ha_wire::{Frame, Measurement, entry};
+use ha_wire::{Frame, FrameContent, Measurement, RepeatedFrame, entry};
 
 use crate::receiver::delay::ClockSource;
 
@@ -84,6 +84,13 @@ pub(super) struct KnownFrame {
     stable_since: Instant,
 }
 
+/// An accepted repeat.
+pub(super) struct Repeat {
+    pub(super) frame: RepeatedFrame,
+    /// Whether the frame must be stored without waiting for others.
+    pub(super) is_urgent: bool,
+}
+
 /// The last accepted frame of each kind.
 #[derive(Debug, Default)]
 pub(super) struct KnownFrames {
@@ -100,12 +107,12 @@ impl KnownFrames {
         FrameKind { layout, key }
     }
 
-    /// The kind of a datagram in Ceilometer's format, given its readings. None unless they are from one run of one agent,
-    /// and agree in their key and path, as those of a frame do.
+    /// The kind of a frame that consists of these decoded readings. None unless they are from one run of one agent, and
+    /// agree in their key and path. `to` is the address of a datagram.
     pub(super) fn kind_of_messages(
         &self,
         readings: &[Received],
-        to: SocketAddr,
+        to: Option<SocketAddr>,
     ) -> Option<FrameKind> {
         let first = readings.first()?;
         let sender = sender_of(first)?;
@@ -128,6 +135,41 @@ impl KnownFrames {
         let layout = hasher.finish();
         let key = self.hasher.hash_one((layout, path, to));
         Some(FrameKind { layout, key })
+    }
+
+    /// Returns decoded readings as a repeat, if they are one. They must all be live, and took `bytes` on the wire.
+    pub(super) fn decoded_as_repeat(
+        &mut self,
+        kind: FrameKind,
+        readings: &[Received],
+        bytes: usize,
+        now: Instant,
+    ) -> Option<Repeat> {
+        let dated: Vec<(Measurement, UtcTime)> = readings
+            .iter()
+            .map(dated_measurement)
+            .collect::<Option<_>>()?;
+        let measurements: Vec<Measurement> =
+            dated.iter().map(|(measurement, _)| *measurement).collect();
+        let (reporter, epoch, proof, path) = sender_of(readings.first()?)?;
+        let known = self.find_repeated(kind, &measurements)?;
+        known.record_repeat(measurements.first()?, now);
+        let frame = RepeatedFrame {
+            content: FrameContent::Decoded {
+                readings: readings.into(),
+                bytes,
+            },
+            reporter: reporter.to_owned(),
+            epoch,
+            path: path.to_owned(),
+            proof,
+            layout: kind.layout,
+            measurements: dated,
+        };
+        Some(Repeat {
+            frame,
+            is_urgent: known.is_urgent(now),
+        })
     }
 
     /// Remembers a frame whose readings were all accepted, so that its repeats can be recognised.
@@ -240,6 +282,16 @@ impl KnownFrame {
     pub(super) fn is_urgent(&self, now: Instant) -> bool {
         now < self.stable_since + URGENT_FOR
     }
+}
+
+/// An agent's reading as a measurement, with its arrival.
+fn dated_measurement(reading: &Received) -> Option<(Measurement, UtcTime)> {
+    let measurement = Measurement {
+        seq: reading.identity.as_ref()?.seq,
+        observed_at: reading.timestamp?,
+        volume: reading.volume?,
+    };
+    Some((measurement, reading.arrived_at?))
 }
 
 /// A reading's reporter, epoch, key and path.
