@@ -101,7 +101,10 @@ pub(super) fn measure(fleet: Run, format: &str, is_lossy: bool, has_outage: bool
         .arg("--config-file")
         .arg(&configs[0]);
     let simulation = Process::start(&mut simulation, &sites[0].path("fleet.log"));
-    sleep(settled);
+    let started_at = Instant::now();
+    sleep(Duration::from_secs(ramp.into()));
+    time_until_current(&server, u64::from(fleet.hosts) - off);
+    sleep(settled.saturating_sub(started_at.elapsed()));
     print_state("after the start", &sites, &collectors, &deciders);
 
     let pids = |processes: &[Process]| Vec::from_iter(processes.iter().map(Process::pid));
@@ -142,6 +145,20 @@ pub(super) fn measure(fleet: Run, format: &str, is_lossy: bool, has_outage: bool
         interrupt(&mut server, &mut collectors, off);
         print_state("after the faults", &sites[1..], &collectors, &deciders);
     }
+}
+
+/// Prints how long it takes from now until the storage of this many hosts is known to be up.
+fn time_until_current(server: &Server, hosts: u64) {
+    let began = Instant::now();
+    let up = loop {
+        let up = server.number(&NOT_UP.replace("<>", "="));
+        if up >= hosts || began.elapsed() > OUTAGE {
+            break up;
+        }
+        sleep(Duration::from_secs(2));
+    };
+    let seconds = began.elapsed().as_secs();
+    println!("  {up} hosts are current {seconds} s after the last one has started");
 }
 
 /// Moves this process into a network of its own, in which the collectors may bind every address.
