@@ -57,7 +57,7 @@ impl Brokers {
             return Err(unusable(exposure));
         }
         let mut by_id = BTreeMap::new();
-        for (number, line) in (1..).zip(decode_text(bytes).lines().map(str::trim)) {
+        for (number, line) in (1..).zip(decode_text(&bytes).lines().map(str::trim)) {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }

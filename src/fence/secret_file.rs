@@ -21,16 +21,11 @@ pub struct Contents {
     pub exposure: Option<String>,
 }
 
-/// Reads a regular UTF-8 file, without its byte order mark.
+/// Reads a regular text file.
 pub fn read(path: &Path) -> io::Result<Contents> {
     let (bytes, metadata) = read_bytes(path)?;
-    // Reject NUL bytes, because the YAML parser treats them as the end of the file.
-    let text = String::from_utf8(bytes)
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| io::Error::other("not UTF-8 text; save it as UTF-8"))?;
     Ok(Contents {
-        text: text.trim_start_matches('\u{feff}').to_owned(),
+        text: files::decode_exactly(&bytes)?,
         exposure: describe_exposure(&metadata),
     })
 }

@@ -29,7 +29,7 @@ pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 /// Reads a small text file, such as a secret or a certificate. A wrong path to a huge file fails quickly.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    read_whole(File::open(path)?, TEXT_BYTES_MAX).map(decode_text)
+    read_whole(File::open(path)?, TEXT_BYTES_MAX).map(|bytes| decode_text(&bytes))
 }
 
 /// Reads at most `bytes_max` + 1 bytes of a file. Unlike [`read_whole`], it does not fail for a larger file, so that
@@ -43,21 +43,23 @@ pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Decodes a text file from UTF-8 or UTF-16, and converts all line endings to LF.
-pub fn decode_text(bytes: Vec<u8>) -> String {
-    String::from_utf8_lossy(&as_utf8(bytes))
-        .replace("\r\n", "\n")
+/// Decodes a text file from UTF-8, or from UTF-16 with a byte order mark. Invalid bytes become U+FFFD. Every line ends
+/// with LF, and loses the mark with which each part of a concatenated file can start.
+pub fn decode_text(bytes: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    text.replace("\r\n", "\n")
         .replace('\r', "\n")
+        .replace("\n\u{feff}", "\n")
 }
 
-/// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
-pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    match bytes.as_slice() {
-        [0xff, 0xfe, utf16 @ ..] => utf16_to_utf8(utf16, u16::from_le_bytes),
-        [0xfe, 0xff, utf16 @ ..] => utf16_to_utf8(utf16, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, utf8 @ ..] => utf8.to_vec(),
-        _ => bytes,
+/// Like [`decode_text`], for a file with secrets, which a replaced byte would change unnoticed. NUL is refused too,
+/// since a YAML parser takes it for the end.
+pub fn decode_exactly(bytes: &[u8]) -> io::Result<String> {
+    let text = decode_text(bytes);
+    if text.contains([char::REPLACEMENT_CHARACTER, '\0']) {
+        return Err(io::Error::other("not UTF-8 text; save it as UTF-8"));
     }
+    Ok(text)
 }
 
 /// Replaces or creates a file atomically, with this mode and, if given, this user and group.
@@ -100,12 +102,6 @@ pub fn write_new(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) 
     file.sync_all()
 }
 
-fn utf16_to_utf8(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> Vec<u8> {
-    let (pairs, _odd_byte) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(read_unit).collect();
-    String::from_utf16_lossy(&units).into_bytes()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,17 +116,22 @@ mod tests {
     }
 
     #[test]
-    fn utf16_and_byte_order_marks_are_converted_to_plain_utf8() {
+    fn encodings_line_endings_and_byte_order_marks_make_no_difference() {
         for bytes in [
-            &b"a\xc3\xb3"[..],
-            b"\xef\xbb\xbfa\xc3\xb3",
-            b"\xff\xfea\0\xf3\0",
-            b"\xfe\xff\0a\0\xf3",
+            &b"a\n\xc3\xb3"[..],
+            b"a\r\xc3\xb3",
+            b"\xef\xbb\xbfa\r\n\xef\xbb\xbf\xc3\xb3",
+            b"\xff\xfea\0\n\0\xf3\0",
+            b"\xfe\xff\0a\0\n\0\xf3",
         ] {
-            assert_eq!(as_utf8(bytes.to_vec()), "a\u{f3}".as_bytes(), "{bytes:?}");
+            assert_eq!(decode_exactly(bytes).unwrap(), "a\n\u{f3}", "{bytes:?}");
         }
-        for bytes in [&b""[..], b"\xff", b"\xff\xfe", b"\xff\xfea"] {
-            as_utf8(bytes.to_vec());
+    }
+
+    #[test]
+    fn a_secret_in_another_encoding_is_refused() {
+        for bytes in [&b"a\xf3"[..], b"a\0b\0", b"\xff\xfea"] {
+            assert!(decode_exactly(bytes).is_err(), "{bytes:?}");
         }
     }
 }

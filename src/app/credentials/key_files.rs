@@ -18,8 +18,7 @@ pub fn append(path: &Path, line: &str) -> io::Result<()> {
     let mut owner = None;
     match fs::metadata(path) {
         Ok(metadata) => {
-            // Concatenated files have a byte order mark at the start of each part.
-            text = read_text(path)?.replace("\n\u{feff}", "\n");
+            text = read_text(path)?;
             mode = metadata.permissions().mode() & 0o7777;
             owner = Some((metadata.uid(), metadata.gid()));
         }

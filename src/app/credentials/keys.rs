@@ -109,8 +109,7 @@ fn read_key_file(path: &Path, option: &str, bytes_max: usize) -> Result<String, 
         let message = format!("the key file is too large: more than {bytes_max} bytes");
         return Err(file_error(path, option, message));
     }
-    // Remove byte order marks inside the text: a file made by concatenation can have one at the start of each part.
-    let text = decode_text(bytes).replace("\n\u{feff}", "\n");
+    let text = decode_text(&bytes);
     check_version(&text).map_err(|error| syntax_error(path, option, error))?;
     Ok(text)
 }

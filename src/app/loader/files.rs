@@ -19,7 +19,7 @@ use ha_config::{
     Account, BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
     SECRET_BYTES_MAX, Scope, SecretText, Settings, Severity,
 };
-use ha_support::files::{as_utf8, decode_text, read_bounded};
+use ha_support::files::{decode_text, read_bounded};
 
 use super::args::SYSTEM_CONFIG;
 use super::defaults;
@@ -175,7 +175,7 @@ pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| read_error(path, error))?;
     // Decode lossily, because an invalid byte in a comment must not prevent monitoring. An invalid byte in a value is
     // reported later.
-    let text = decode_text(bytes);
+    let text = decode_text(&bytes);
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     Ok(ConfigText { path, text })
 }
@@ -194,7 +194,7 @@ fn read_secret_file(path: &Path) -> SecretText {
     };
     SecretText {
         path: path.to_owned(),
-        found: contents.map(as_utf8).map_err(|error| error.to_string()),
+        found: contents.map_err(|error| error.to_string()),
         is_public,
     }
 }

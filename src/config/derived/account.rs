@@ -64,7 +64,6 @@ impl Draft {
         }
         match file.text() {
             Ok(text) => {
-                let text = text.to_owned();
                 let origin = Origin::SecretFile(file.path.clone());
                 self.merged.set(option, vec![RawValue { text, origin }]);
                 // The shared account's file would otherwise conflict with this value.

@@ -215,12 +215,11 @@ impl Draft {
             self.report(Severity::Warning, file_option, message);
         }
         match secret.text() {
-            Ok("") => {
+            Ok(text) if text.is_empty() => {
                 let message = format!("{shown} is empty, expected a secret");
                 self.report(Severity::Error, file_option, message);
             }
             Ok(text) => {
-                let text = text.to_owned();
                 let origin = Origin::SecretFile(path);
                 self.merged.set(option, vec![RawValue { text, origin }]);
             }

@@ -4,6 +4,8 @@
 
 use std::path::PathBuf;
 
+use ha_support::files::decode_exactly;
+
 /// Maximum size of a secret file or credential, in bytes; larger ones are rejected. A URL or key takes a few hundred
 /// bytes, and a list of 1,000 gateways 40 KB.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
@@ -28,7 +30,7 @@ impl SecretText {
     }
 
     /// Returns the trimmed text, or an error message if the file is unreadable, too large or not UTF-8.
-    pub(crate) fn text(&self) -> Result<&str, String> {
+    pub(crate) fn text(&self) -> Result<String, String> {
         let path = self.path.display();
         let bytes = self
             .found
@@ -39,8 +41,8 @@ impl SecretText {
                 "{path} is larger than {SECRET_BYTES_MAX} bytes, expected a single value"
             ));
         }
-        std::str::from_utf8(bytes)
-            .map(str::trim)
+        decode_exactly(bytes)
+            .map(|text| text.trim().to_owned())
             .map_err(|_| format!("{path} is not valid UTF-8"))
     }
 }

@@ -149,7 +149,7 @@ impl Overrides {
             if let Some(spec) = option_of_credential(&name)
                 && let Ok(text) = file.text()
             {
-                let value = RawValue::encode(text, &Origin::Credential(name));
+                let value = RawValue::encode(&text, &Origin::Credential(name));
                 values.insert(key(spec.group, spec.name), value);
             }
         }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ha_support::files::decode_text;
 use ha_support::text::find_line;
 
 use super::builder::ImportBuilder;
@@ -168,10 +169,8 @@ fn embedded_files(manifest: &Node) -> Result<impl Iterator<Item = EmbeddedFile<'
             if is_base64 {
                 text = decode_base64(text, line)?;
             }
-            // Remove a byte order mark. Replace each NUL, which the YAML parser would take for the end of the text.
-            let text = text
-                .trim_start_matches('\u{feff}')
-                .replace('\0', "\u{fffd}");
+            // The YAML parser would take a NUL for the end of the text.
+            let text = text.replace('\0', "\u{fffd}");
             files.insert(
                 key,
                 EmbeddedFile {
@@ -193,5 +192,5 @@ fn decode_base64(mut encoded: String, line: usize) -> Result<String, Problem> {
     let bytes = BASE64_STANDARD
         .decode(&encoded)
         .map_err(|_| Problem::at(line, message))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(decode_text(&bytes))
 }

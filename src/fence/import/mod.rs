@@ -81,7 +81,8 @@ impl Import {
         defaults: &[(String, String)],
         columns: &[(String, String)],
     ) -> Result<Import, Vec<Problem>> {
-        let text = decode_text(bytes);
+        let text = decode_text(&bytes);
+        drop(bytes);
         let mut builder = ImportBuilder::new(defaults);
         read_source(&text, columns, &mut builder).map_err(|problem| vec![problem])?;
         let summary = builder.summary();

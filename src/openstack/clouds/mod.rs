@@ -15,7 +15,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use ha_support::files::read_whole;
+use ha_support::files::{decode_exactly, read_whole};
 use ha_support::text::paste_hint;
 
 use self::cloud::Cloud;
@@ -113,7 +113,7 @@ fn read_companion_file(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
 fn read_clouds(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     let (mode, bytes) =
         read_with_mode(path).map_err(|error| format!("cannot read the file: {error}"))?;
-    let text = decode_text(&bytes)?;
+    let text = decode_exactly(&bytes).map_err(|error| format!("the file is {error}"))?;
 
     let clouds = if openrc::is_script(&text) {
         Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(&text)?)])
@@ -130,16 +130,6 @@ fn read_clouds(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
         );
     }
     Ok(clouds)
-}
-
-/// Decodes a text file. It removes the byte order mark and the line endings that editors on other systems write.
-fn decode_text(bytes: &[u8]) -> Result<String, String> {
-    let text = match str::from_utf8(bytes) {
-        Ok(text) if !text.contains('\0') => text,
-        _ => return Err("the file is not UTF-8 text".to_owned()),
-    };
-    let text = text.trim_start_matches('\u{feff}');
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Returns a file's mode and contents.

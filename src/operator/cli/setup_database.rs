@@ -92,7 +92,9 @@ fn read_admin_password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, Daemo
     };
     let bytes =
         read_bounded(path, SECRET_BYTES_MAX).map_err(|error| files::read_error(path, error))?;
-    Ok(Some(Secret::new(decode_text(bytes).trim_end_matches('\n'))))
+    Ok(Some(Secret::new(
+        decode_text(&bytes).trim_end_matches('\n'),
+    )))
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
