@@ -108,9 +108,11 @@ fn build_client(device: &Device) -> Result<Client, Box<dyn std::error::Error + S
     if device.flag("ssl_insecure") == Some(true) {
         builder = builder.tls_danger_accept_invalid_certs(true);
     } else if let Some(bundle) = env::var_os("REQUESTS_CA_BUNDLE") {
-        builder = builder.tls_certs_only(Certificate::from_pem_bundle(
-            ha_support::files::read_text(bundle.as_ref())?.as_bytes(),
-        )?);
+        let trusted: Result<Vec<_>, _> = ha_support::pem::certificates(bundle.as_ref())?
+            .iter()
+            .map(|certificate| Certificate::from_der(certificate))
+            .collect();
+        builder = builder.tls_certs_only(trusted?);
     }
     Ok(builder.build()?)
 }

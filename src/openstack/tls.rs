@@ -1,22 +1,17 @@
 //! Builds the TLS configuration from CA and client certificate files.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ha_support::files::read_whole;
+use ha_support::pem;
 use rustls_connector::rustls::crypto::ring;
 use rustls_connector::rustls::{ClientConfig, RootCertStore};
 use rustls_connector::rustls_native_certs;
-use rustls_connector::rustls_pki_types::pem::PemObject;
-use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_connector::rustls_pki_types::CertificateDer;
 
 use super::error::{Cause, Error};
 use super::trust::Trust;
-
-/// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// What an error names instead of a file if no CA file is configured.
 const SYSTEM_CAS: &str = "the system's CA certificates";
@@ -53,8 +48,7 @@ pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
-    let private_key = PrivateKeyDer::from_pem_slice(&read_pem_file(key)?)
-        .map_err(|_| tls_error(key, "the file contains no unencrypted PEM private key"))?;
+    let private_key = pem::private_key(key).map_err(|error| tls_error(key, error))?;
     builder
         .with_client_auth_cert(read_certificates(certificate)?, private_key)
         .map_err(|error| tls_error(certificate, error))
@@ -71,23 +65,7 @@ pub fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let pem = read_pem_file(path)?;
-    let certificates = CertificateDer::pem_slice_iter(&pem)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| tls_error(path, error))?;
-    if certificates.is_empty() {
-        return Err(tls_error(path, "the file contains no PEM certificate"));
-    }
-    Ok(certificates)
-}
-
-fn read_pem_file(path: &Path) -> Result<Vec<u8>, Error> {
-    let bytes = File::open(path)
-        .and_then(|file| read_whole(file, FILE_BYTES_MAX))
-        .map_err(|error| tls_error(path, error))?;
-    // Strip a byte order mark, which would make the parser skip the first PEM block.
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-    Ok(text.to_vec())
+    pem::certificates(path).map_err(|error| tls_error(path, error))
 }
 
 fn tls_error(path: &Path, why: impl Into<Cause>) -> Error {

@@ -7,5 +7,6 @@ pub mod clock;
 pub mod files;
 pub mod log;
 pub mod metrics;
+pub mod pem;
 pub mod printer;
 pub mod text;

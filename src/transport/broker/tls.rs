@@ -1,22 +1,17 @@
 //! Loads CA and client certificates for RabbitMQ, and explains TLS errors.
 
 use std::error::Error;
-use std::fs::File;
 use std::io;
 use std::iter;
 use std::path::Path;
 
 use ha_config::BrokerTls;
-use ha_support::files::read_whole;
+use ha_support::pem;
 use rustls_connector::rustls::{AlertDescription, CertificateError, Error as TlsError};
-use rustls_connector::rustls_pki_types::pem::PemObject;
-use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_connector::rustls_pki_types::CertificateDer;
 use rustls_connector::{RustlsConnector, RustlsConnectorConfig};
 
 use super::BrokerError;
-
-/// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Builds a TLS connector from the settings. The files are read on each call, so renewed certificates apply from the
 /// next connection.
@@ -30,8 +25,7 @@ pub(super) fn build_connector(tls: &BrokerTls) -> Result<RustlsConnector, Broker
             .map_err(|error| invalid_file_error(ca_path, error));
     };
     let chain = read_certificates(certificate_path)?;
-    let key = PrivateKeyDer::from_pem_slice(&read_pem_file(key_path)?)
-        .map_err(|error| invalid_file_error(key_path, error))?;
+    let key = pem::private_key(key_path).map_err(|error| invalid_file_error(key_path, error))?;
     config
         .connector_with_single_cert(chain, key)
         .map_err(|error| invalid_file_error(certificate_path, error))
@@ -135,34 +129,8 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     })
 }
 
-/// Reads all certificates in a PEM file. A file without a certificate is an error.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError> {
-    let pem = read_pem_file(path)?;
-    let certificates = CertificateDer::pem_slice_iter(&pem)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| invalid_file_error(path, error))?;
-    if certificates.is_empty() {
-        return Err(invalid_file_error(
-            path,
-            "the file contains no PEM certificate",
-        ));
-    }
-    Ok(certificates)
-}
-
-/// Reads a certificate or key file, and removes a leading byte order mark.
-fn read_pem_file(path: &Path) -> Result<Vec<u8>, BrokerError> {
-    let bytes = File::open(path)
-        .and_then(|file| read_whole(file, FILE_BYTES_MAX))
-        .map_err(|source| BrokerError::File {
-            path: path.display().to_string(),
-            source,
-        })?;
-    // A byte order mark would hide the first PEM block.
-    Ok(bytes
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(&bytes)
-        .to_vec())
+    pem::certificates(path).map_err(|error| invalid_file_error(path, error))
 }
 
 fn invalid_file_error(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> BrokerError {
