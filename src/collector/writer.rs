@@ -17,6 +17,7 @@ use ha_app::Stop;
 use ha_db::error::is_conflict;
 use ha_db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
 use ha_model::{Received, Shared, Standing, meters};
+use ha_support::backoff::Backoff;
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::metrics;
@@ -31,11 +32,11 @@ use crate::receiver::receipt::Receipt;
 use crate::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
 
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
-const RETRY_FIRST: Duration = Duration::from_millis(20);
+const RETRY_FIRST: Duration = Duration::from_millis(40);
 const RETRY_LONGEST: Duration = Duration::from_secs(1);
 /// Two collectors that write the same rows conflict now and then, and a retry normally succeeds. A conflict therefore
-/// counts as an error only once the retry pause has grown to this value, which takes four failed attempts.
-const CONFLICT_PAUSE: Duration = RETRY_FIRST.saturating_mul(16);
+/// counts as an error only after this many failed attempts.
+const ROUTINE_CONFLICTS: u32 = 4;
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// Time after the start of shutdown from which failed writes are no longer retried. A retry could wait for a database
@@ -102,8 +103,8 @@ struct Abandoned;
 
 /// What the writer remembers from one unit of work to the next.
 struct LoopState {
-    /// The pause after a failed state update. It grows while the failures continue.
-    state_retry_pause: Duration,
+    /// The pauses after failed state updates.
+    state_backoff: Backoff,
     /// Whether the database omits some readings from history, according to its report on the last batch.
     is_downsampled: bool,
     /// When the watermarks must advance, even if no work requires it.
@@ -125,7 +126,7 @@ impl BatchWriter {
     /// Stores work from the queue until the queue is closed and empty.
     async fn run_until_closed(&self, queue: &Outlet) -> Result<(), Abandoned> {
         let mut state = LoopState {
-            state_retry_pause: RETRY_FIRST,
+            state_backoff: Backoff::new(RETRY_FIRST, RETRY_LONGEST),
             is_downsampled: false,
             watermarks_due_at: clock::now() + ADVANCE_AFTER,
         };
@@ -202,7 +203,7 @@ impl BatchWriter {
             record_shutdown_loss(update.count_without_history());
             return Err(Abandoned);
         }
-        self.store_or_requeue_states(update, queue, &mut state.state_retry_pause)
+        self.store_or_requeue_states(update, queue, &mut state.state_backoff)
             .await;
         Ok(())
     }
@@ -328,7 +329,7 @@ impl BatchWriter {
         since: Instant,
         store: impl Fn() -> F,
     ) -> Result<T, Abandoned> {
-        let mut pause = RETRY_FIRST;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_LONGEST);
         loop {
             let started = clock::now();
             // The start and end are recorded so that the health checks notice a write that hangs.
@@ -345,18 +346,18 @@ impl BatchWriter {
                     record_success(&self.health, at);
                     return Ok(value);
                 }
-                Err(error) => self.record_failure(size, &error, pause, at),
+                Err(error) => self.record_failure(size, &error, &backoff, at),
             }
             if self.is_shutdown_timeout_over(at) {
                 return Err(Abandoned);
             }
-            self.back_off(&mut pause).await;
+            self.back_off(&mut backoff).await;
         }
     }
 
     /// Stores the newest of these states ahead of the history backlog. If the write fails, the states are returned to
     /// the queue.
-    async fn store_or_requeue_states(&self, states: States, queue: &Outlet, pause: &mut Duration) {
+    async fn store_or_requeue_states(&self, states: States, queue: &Outlet, backoff: &mut Backoff) {
         let (newest, older) = newest_of(states.readings());
         if newest.is_empty() {
             self.heartbeat.mark_completed(states.heartbeat);
@@ -368,7 +369,7 @@ impl BatchWriter {
         let now = clock::now();
         match result {
             Ok(moved) => {
-                *pause = RETRY_FIRST;
+                backoff.worked();
                 self.heartbeat.mark_completed(states.heartbeat);
                 tracing::debug!(
                     readings = newest.len(),
@@ -380,14 +381,14 @@ impl BatchWriter {
                 record_success(&self.health, now);
             }
             Err(error) => {
-                self.record_failure(newest.len(), &error, *pause, now);
+                self.record_failure(newest.len(), &error, backoff, now);
                 if self.is_shutdown_timeout_over(now) {
                     record_shutdown_loss(states.count_without_history());
                     return;
                 }
                 let without_room = queue.requeue_states(states);
                 DROPPED.add(&["state_lost"], without_room);
-                self.back_off(pause).await;
+                self.back_off(backoff).await;
             }
         }
     }
@@ -411,10 +412,10 @@ impl BatchWriter {
         Ok(moved)
     }
 
-    /// Logs and counts a failed write, which will be retried. `pause` is the current retry pause.
-    fn record_failure(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
+    /// Logs and counts a failed write, which will be retried.
+    fn record_failure(&self, size: usize, error: &StoreError, backoff: &Backoff, now: Instant) {
         let why = Chain(error).to_string();
-        let is_routine_conflict = is_conflict(error) && pause < CONFLICT_PAUSE;
+        let is_routine_conflict = is_conflict(error) && backoff.failures() < ROUTINE_CONFLICTS;
         if is_routine_conflict {
             // Log at most one such line every 10 s. `kept_back` counts the lines suppressed in between.
             if let Some(kept_back) = now_and_then("store_conflict", "", now) {
@@ -439,14 +440,13 @@ impl BatchWriter {
         since.is_some_and(|since| now >= since + GIVE_UP_AFTER)
     }
 
-    /// Doubles `pause`, up to a limit that is lower during shutdown, and sleeps for that long.
-    async fn back_off(&self, pause: &mut Duration) {
-        let longest = match self.stop.since() {
-            Some(_) => RETRY_LONGEST_AT_END,
-            None => RETRY_LONGEST,
+    /// Sleeps before the next attempt, and only briefly during shutdown.
+    async fn back_off(&self, backoff: &mut Backoff) {
+        let pause = match self.stop.since() {
+            Some(_) => backoff.pause().min(RETRY_LONGEST_AT_END),
+            None => backoff.pause(),
         };
-        *pause = (*pause * 2).min(longest);
-        tokio::time::sleep(*pause).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

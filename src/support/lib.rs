@@ -3,6 +3,7 @@
 //! It may not know the configuration, a transport or the database. No other crate may read a clock.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
 pub mod clock;
 pub mod files;
 pub mod log;

@@ -2,7 +2,6 @@
 //!
 //! Callers decide when to reconnect after a failure.
 
-mod backoff;
 mod connect;
 mod declare;
 mod error;
@@ -12,7 +11,6 @@ mod reactor;
 mod socket;
 mod tls;
 
-pub use backoff::Backoff;
 pub use connect::{Broker, CONNECT_LIMIT, Link, REPLY_LIMIT, in_time};
 pub use declare::Queue;
 pub use error::BrokerError;

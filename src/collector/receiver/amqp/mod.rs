@@ -23,8 +23,9 @@ mod subscription;
 
 use std::sync::Arc;
 
+use ha_support::backoff::Backoff;
 use ha_support::clock;
-use ha_transport::broker::{Backoff, Broker};
+use ha_transport::broker::Broker;
 use tokio::sync::watch;
 
 pub(crate) use self::consumer::Consumer;
@@ -56,7 +57,7 @@ impl Consumer {
             inlet: Some(inlet),
             delays: Delays::default(),
             known: KnownFrames::default(),
-            backoff: Backoff::up_to(PAUSE_LIMIT),
+            backoff: Backoff::for_reconnecting(PAUSE_LIMIT),
         };
         loop {
             let session = self.run_session(&broker, &mut state, quarantine, &mut stop);

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use ha_config::BrokerSettings;
 use ha_model::NovaNotification;
+use ha_support::backoff::Backoff;
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::metrics;
-use ha_transport::broker::{Backoff, Broker, BrokerError, Link};
+use ha_transport::broker::{Broker, BrokerError, Link};
 use ha_wire::nova;
 use lapin::ErrorKind;
 use lapin::message::Delivery;
@@ -65,7 +66,7 @@ impl NotificationListener {
     {
         let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
         let mut reconnect = ReconnectPolicy {
-            backoff: Backoff::up_to(PAUSE_LIMIT),
+            backoff: Backoff::for_reconnecting(PAUSE_LIMIT),
             no_exchange_backoff: None,
         };
         let (declared, queues) =
@@ -155,7 +156,7 @@ impl ReconnectPolicy {
             );
         }
         self.no_exchange_backoff
-            .get_or_insert_with(|| Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT))
+            .get_or_insert_with(|| Backoff::for_reconnecting(NO_EXCHANGE_PAUSE_LIMIT))
             .pause()
     }
 
@@ -195,7 +196,7 @@ async fn store_with_retries<E, F>(
     E: Error + Send + Sync + 'static,
     F: Future<Output = Result<(), E>>,
 {
-    let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+    let mut backoff = Backoff::for_reconnecting(PAUSE_LIMIT);
     while let Err(error) = store(notifications.clone()).await {
         if let Some(kept_back) = now_and_then("notifications_not_stored", "", clock::now()) {
             tracing::warn!(

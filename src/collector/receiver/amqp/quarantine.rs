@@ -8,8 +8,9 @@
 
 use std::sync::Arc;
 
+use ha_support::backoff::Backoff;
 use ha_support::clock;
-use ha_transport::broker::{Backoff, Broker, BrokerError, Link, REPLY_LIMIT, in_time};
+use ha_transport::broker::{Broker, BrokerError, Link, REPLY_LIMIT, in_time};
 use ha_wire::Refusal;
 use lapin::message::Delivery;
 use lapin::options::BasicPublishOptions;
@@ -83,7 +84,7 @@ impl<'a> Quarantine<'a> {
         delivery: &Delivery,
         reason: Refusal,
     ) -> Result<(), QuarantineError> {
-        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        let mut backoff = Backoff::for_reconnecting(PAUSE_LIMIT);
         let mut tries = 0;
         while let Err(error) = self.publish(delivery, reason).await {
             self.connection = None;

@@ -11,8 +11,9 @@ use std::pin::pin;
 use std::time::Instant;
 
 use ha_model::{Received, Standing, UtcTime, Value};
+use ha_support::backoff::Backoff;
 use ha_support::clock;
-use ha_transport::broker::{Backoff, BrokerError, Link};
+use ha_transport::broker::{BrokerError, Link};
 use ha_wire::{Refusal, Verifier, Via, envelope};
 use lapin::Channel;
 use lapin::message::Delivery;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use ha_support::backoff::Backoff;
 use ha_support::clock;
 use ha_support::log::or_warn;
 use ha_support::log::{Chain, now_and_then};
@@ -63,8 +64,7 @@ pub(super) struct Worker {
     cursor: Cursor,
     /// The cursor as last stored in the database. It lags behind `cursor` while the database is unavailable.
     saved_cursor: Cursor,
-    /// The current backoff; None unless the latest attempt failed.
-    backoff: Option<Duration>,
+    backoff: Backoff,
 }
 
 impl Worker {
@@ -75,7 +75,7 @@ impl Worker {
             host,
             saved_cursor: cursor.clone(),
             cursor,
-            backoff: None,
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
         }
     }
 
@@ -83,10 +83,12 @@ impl Worker {
     pub(super) async fn run(mut self) {
         let name = self.channel.name();
         tracing::info!("sending notifications to {name}");
+        // This makes the series exist before the first failure.
+        self.count_as_failing(0.0);
         loop {
             let pause = match self.send_next_notification().await {
                 Ok(pause) => {
-                    self.set_backoff(None);
+                    self.stop_failing();
                     pause
                 }
                 Err(error) => {
@@ -94,12 +96,10 @@ impl Worker {
                         let error = Chain(&error);
                         tracing::warn!(suppressed, "failed to notify {name}: {error}; retrying");
                     }
-                    let pause = match self.backoff {
-                        Some(previous) => (previous * 2).min(BACKOFF_MAX),
-                        None => BACKOFF_MIN,
-                    };
-                    self.set_backoff(Some(pause));
-                    pause
+                    if self.backoff.failures() == 0 {
+                        self.count_as_failing(1.0);
+                    }
+                    self.backoff.pause()
                 }
             };
             tokio::time::sleep(pause).await;
@@ -167,22 +167,22 @@ impl Worker {
         Ok(())
     }
 
-    /// Sets the backoff, and updates the gauge of failing channels to match.
-    fn set_backoff(&mut self, backoff: Option<Duration>) {
-        // The gauge counts the failing channels of a medium, so each worker only adds or removes itself.
-        let change = match (self.backoff, backoff) {
-            (None, Some(_)) => 1.0,
-            (Some(_), None) => -1.0,
-            _ => 0.0,
-        };
+    fn stop_failing(&mut self) {
+        if self.backoff.failures() > 0 {
+            self.count_as_failing(-1.0);
+        }
+        self.backoff.worked();
+    }
+
+    /// The gauge counts the failing channels of a medium, so each worker only adds or removes itself.
+    fn count_as_failing(&self, change: f64) {
         FAILING.one(&[self.channel.medium().as_str()]).add(change);
-        self.backoff = backoff;
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
         // A cancelled worker must no longer count as failing.
-        self.set_backoff(None);
+        self.stop_failing();
     }
 }

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use ha_config::BrokerSettings;
 use ha_config::pipeline::{DeliveryPolicy, NotifierTarget};
 use ha_model::Shared;
+use ha_support::backoff::Backoff;
 use ha_support::clock;
 use ha_support::log::Chain;
 use ha_wire::Signing;
@@ -30,7 +31,7 @@ use self::body::{BodyEncoder, EncodedBatch};
 use self::delivery::{Delivery, Undeliverable};
 use self::session::Session;
 use super::queue::{Batch, Queue};
-use crate::broker::{self, Backoff, Broker, BrokerError, Link};
+use crate::broker::{self, Broker, BrokerError, Link};
 
 /// How long a round may wait and still be sent as current state. If an older round were sent that way, the collector
 /// would mistake outdated readings for the current state.
@@ -118,7 +119,7 @@ impl NotifierPublisher {
             backlog,
             queue,
             on_event,
-            backoff: Backoff::up_to(PAUSE_LIMIT),
+            backoff: Backoff::for_reconnecting(PAUSE_LIMIT),
             drain_deadline: None,
             reported_backlog: 0,
         }

@@ -7,6 +7,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use ha_model::UtcTime;
+use ha_support::backoff::Backoff;
 use ha_support::clock;
 
 use super::events::{SpoolEvent, SpoolLoss};
@@ -35,7 +36,7 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         sent_until: Position::default(),
         started_utc: clock::utc(),
         started: clock::now(),
-        retry_pause: PAUSE_FIRST,
+        backoff: Backoff::new(PAUSE_FIRST, PAUSE_LIMIT),
         // The first task is due immediately, and opens the store.
         next_task_due: clock::now(),
     };
@@ -80,8 +81,8 @@ struct Worker<'a, F, O> {
     /// wall clock does not expire any record.
     started_utc: UtcTime,
     started: Instant,
-    /// The delay before the next retry. It doubles with each consecutive disk error.
-    retry_pause: Duration,
+    /// The pauses after disk errors.
+    backoff: Backoff,
     /// When to run a task even if the publisher has no work: to retry after an error, or to drop expired records.
     next_task_due: Instant,
 }
@@ -164,7 +165,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
     /// Records that the disk works, and schedules the next check for expired records.
     fn handle_success(&mut self) {
         self.spool.record_disk_working();
-        self.retry_pause = PAUSE_FIRST;
+        self.backoff.worked();
         self.next_task_due = clock::now() + EXPIRE_PERIOD;
     }
 
@@ -181,8 +182,7 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
             self.store = None;
         }
         self.spool.record_disk_failure(error.to_string());
-        self.next_task_due = clock::now() + self.retry_pause;
-        self.retry_pause = (self.retry_pause * 2).min(PAUSE_LIMIT);
+        self.next_task_due = clock::now() + self.backoff.pause();
     }
 
     fn report_store_losses(&self, losses: Losses) {
