@@ -8,6 +8,7 @@
 //! heartbeat along the same path, which shows that the collector was able to receive while a host was silent.
 //!
 //! The collector may not act on a host, or depend on another daemon.
+#![forbid(unsafe_code)]
 
 mod controllers;
 mod database;
@@ -24,7 +25,6 @@ pub mod receiver;
 mod reporters;
 pub(crate) mod retention;
 mod secondary_secret;
-mod socket_activation;
 mod writer;
 
 use std::net::{SocketAddr, UdpSocket};
@@ -46,6 +46,7 @@ use ha_model::{NovaNotification, Secret, Shared};
 use ha_support::clock;
 use ha_support::metrics::{self, Metrics};
 use ha_wire::{KeyOwners, Signing, Verifier, VerifierRules};
+use listenfd::ListenFd;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -548,10 +549,22 @@ fn batch_limits(settings: &CollectorSettings) -> Limits {
     }
 }
 
+/// The socket for this address that systemd has passed, by socket activation or from its descriptor store. Any others are
+/// closed.
+fn inherited_socket(address: SocketAddr) -> Option<UdpSocket> {
+    let mut inherited = ListenFd::from_env();
+    let sockets: Vec<UdpSocket> = (0..inherited.len())
+        .filter_map(|index| inherited.take_udp_socket(index).ok().flatten())
+        .collect();
+    sockets
+        .into_iter()
+        .rfind(|socket| socket.local_addr().ok() == Some(address))
+}
+
 /// Uses the socket that systemd passed for this address, or binds a new one.
 fn bind_udp_receiver(address: SocketAddr) -> Result<UdpReceiver, DaemonError> {
     let failed = |error| DaemonError::failed(format!("binding UDP {address}"), error);
-    let socket = match socket_activation::udp_socket(address) {
+    let socket = match inherited_socket(address) {
         Some(socket) => socket,
         None => {
             let socket = UdpSocket::bind(address).map_err(failed)?;

@@ -151,7 +151,6 @@ fn unsafe_code_is_confined_to_the_listed_files() {
     let places = [
         "src/agent/pollsters/libvirt/sys",
         "src/agent/realtime/sys.rs",
-        "src/collector/socket_activation.rs",
     ];
     for file in files_below(&root().join("src"), "rs") {
         let is_allowed = places
