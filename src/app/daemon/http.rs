@@ -1,6 +1,4 @@
-//! Serves a daemon's health and metrics endpoints over HTTP.
-//!
-//! Connections are limited in duration and number; at the limit, the oldest is closed.
+//! Accepts HTTP connections within limits, and serves a daemon's health and metrics endpoints.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -14,7 +12,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
 
 use crate::health::{self, Health};
 
@@ -26,6 +25,49 @@ const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 /// Delay after a failed `bind` or `accept`, for example when out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The limits of a server's connections.
+#[derive(Debug, Clone, Copy)]
+pub struct Connections {
+    /// How many may be open at once.
+    pub count: usize,
+    pub lifetime: Duration,
+    /// Whether one too many closes the oldest, instead of waiting.
+    pub closes_oldest: bool,
+}
+
+impl Connections {
+    /// Accepts connections forever, and serves each in a task of its own.
+    pub async fn accept<F: Future<Output = ()> + Send + 'static>(
+        self,
+        listener: &TcpListener,
+        serve: impl Fn(TcpStream, SocketAddr) -> F,
+    ) -> Infallible {
+        let permits = Arc::new(Semaphore::new(self.count));
+        let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
+        loop {
+            let Ok((stream, peer)) = listener.accept().await else {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            };
+            oldest_first.retain(|task| !task.is_finished());
+            if self.closes_oldest
+                && permits.available_permits() == 0
+                && let Some(oldest) = oldest_first.pop_front()
+            {
+                oldest.abort();
+            }
+            let permit = Arc::clone(&permits).acquire_owned().await;
+            let serving = tokio::time::timeout(self.lifetime, serve(stream, peer));
+            let task = tokio::spawn(async move {
+                let _permit = permit;
+                // A timeout concerns only the client, so it is not logged.
+                let _ = serving.await;
+            });
+            oldest_first.push_back(task.abort_handle());
+        }
+    }
+}
 
 /// Serves until the runtime shuts down. Does nothing if no address is configured.
 pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
@@ -55,25 +97,14 @@ async fn bind_with_retries(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Accepts connections forever, and serves each in a task of its own.
 async fn accept_connections(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible {
-    // Open connections, oldest first.
-    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(RETRY_DELAY).await;
-            continue;
-        };
-        connections.retain(|connection| !connection.is_finished());
-        if connections.len() >= CONNECTIONS_MAX
-            && let Some(oldest) = connections.pop_front()
-        {
-            oldest.abort();
-            // Wait for the aborted task, so that its file descriptor is closed.
-            let _ = oldest.await;
-        }
-        connections.push_back(tokio::spawn(serve_connection(stream, Arc::clone(health))));
-    }
+    let connections = Connections {
+        count: CONNECTIONS_MAX,
+        lifetime: CONNECTION_LIMIT,
+        closes_oldest: true,
+    };
+    let serve = |stream, _| serve_connection(stream, Arc::clone(health));
+    connections.accept(listener, serve).await
 }
 
 /// Serves one request and closes the connection. Clients that scrape every 15 seconds do not need keep-alive.
@@ -86,8 +117,8 @@ async fn serve_connection(stream: TcpStream, health: Arc<dyn Health>) {
     let serving = server
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    // Timeouts and disconnects affect only the client, so they are not logged.
-    let _ = tokio::time::timeout(CONNECTION_LIMIT, serving).await;
+    // A disconnect concerns only the client, so it is not logged.
+    let _ = serving.await;
 }
 
 #[cfg(test)]

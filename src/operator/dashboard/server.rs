@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
 use ha_app::DaemonError;
+use ha_app::http::Connections;
 use ha_config::Settings;
 use ha_model::Secret;
 use hyper::Request;
@@ -22,8 +23,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tower_http::compression::CompressionLayer;
@@ -42,8 +42,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECTION_LIMIT: Duration = Duration::from_secs(600);
 /// A connection is closed if its client takes none of a response for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(15);
-/// The pause after `accept` fails, for example when file descriptors run out.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A dashboard server with a bound listening socket.
 pub struct Dashboard {
@@ -89,48 +87,41 @@ impl Dashboard {
         let cache = Arc::new(SnapshotCache::new(&self.database_url));
         let routes =
             build_router(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
+        let connections = Connections {
+            count: CONNECTIONS_MAX,
+            lifetime: CONNECTION_LIMIT,
+            closes_oldest: false,
+        };
+        let serve = |stream, peer| serve_client(stream, peer, self.tls.clone(), routes.clone());
         tokio::select! {
             never = cache.poll_forever() => never,
-            never = accept_connections(&self.listener, self.tls.as_ref(), &routes) => never,
+            never = connections.accept(&self.listener, serve) => never,
         }
     }
 }
 
-/// Accepts up to `CONNECTIONS_MAX` connections at a time, and serves each in a task of its own.
-async fn accept_connections(
-    listener: &TcpListener,
-    tls: Option<&TlsAcceptor>,
-    routes: &Router,
-) -> Infallible {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
-        let Ok((stream, peer)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
-            continue;
-        };
-        // If this fails, `CONNECTION_LIMIT` still applies.
-        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(STALL_LIMIT));
-        // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
-        let peer = Peer(peer.ip().to_canonical());
-        let routes = routes.clone();
-        let tls = tls.cloned();
-        tokio::spawn(async move {
-            let _permit = permit;
-            match tls {
-                None => handle_connection(stream, peer, routes).await,
-                Some(tls) => {
-                    // A connection whose handshake fails or times out is simply closed.
-                    if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
-                        handle_connection(stream, peer, routes).await;
-                    }
-                }
+async fn serve_client(
+    stream: TcpStream,
+    peer: SocketAddr,
+    tls: Option<TlsAcceptor>,
+    routes: Router,
+) {
+    // If this fails, `CONNECTION_LIMIT` still applies.
+    let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(STALL_LIMIT));
+    // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
+    let peer = Peer(peer.ip().to_canonical());
+    match tls {
+        None => handle_connection(stream, peer, routes).await,
+        Some(tls) => {
+            // A connection whose handshake fails or times out is simply closed.
+            if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
+                handle_connection(stream, peer, routes).await;
             }
-        });
+        }
     }
 }
 
-/// Serves the requests on one connection until it closes or exceeds `CONNECTION_LIMIT`.
+/// Serves the requests on one connection until it closes.
 async fn handle_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     peer: Peer,
@@ -148,7 +139,7 @@ async fn handle_connection(
         .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     // Timeouts and disconnects concern only the client, so they are not logged.
-    let _ = timeout(CONNECTION_LIMIT, serving).await;
+    let _ = serving.await;
 }
 
 fn build_router(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Router {
