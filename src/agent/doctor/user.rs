@@ -1,18 +1,19 @@
 //! Identifies the running agent's user, so that a check run by root evaluates the agent's permissions.
 
 use std::fmt;
-use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::fs::Metadata;
+use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
 use ha_app::instance_lock::{self, Role};
-use ha_app::process;
 use ha_app::workers::within as run_with_timeout;
 use ha_config::Settings;
 use nix::unistd::{Uid, User};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 
 /// Timeout for reading the lock file and the user database.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,10 +58,13 @@ impl AgentUser {
     fn of_lock_holder(state_path: &Path) -> io::Result<Self> {
         let pid = instance_lock::holder(state_path, Role::Agent)?;
         let process = pid.map_or("self".to_owned(), |pid| pid.to_string());
-        let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-        let uid = effective_id(&status, "Uid:")?;
-        let gid = effective_id(&status, "Gid:")?;
-        let mut groups = status_numbers(&status, "Groups:");
+        let Status {
+            euid: uid,
+            egid: gid,
+            mut groups,
+            capeff: capabilities,
+            ..
+        } = Status::from_file(format!("/proc/{process}/status")).map_err(io::Error::other)?;
         groups.push(gid);
         let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
         Ok(AgentUser {
@@ -69,7 +73,7 @@ impl AgentUser {
             gid,
             name: user.map_or_else(|| uid.to_string(), |user| user.name),
             groups,
-            capabilities: process::effective_capabilities(&status),
+            capabilities,
         })
     }
 
@@ -124,21 +128,6 @@ impl AgentUser {
     pub(super) fn has(&self, capability: u64) -> bool {
         self.capabilities & capability != 0
     }
-}
-
-/// Returns the effective ID in the `Uid:` or `Gid:` line of `/proc/PID/status`.
-fn effective_id(status: &str, label: &str) -> io::Result<u32> {
-    match status_numbers(status, label)[..] {
-        [_real, effective, ..] => Ok(effective),
-        _ => Err(ErrorKind::InvalidData.into()),
-    }
-}
-
-/// Returns the numbers in the line of `/proc/PID/status` that starts with `label`.
-fn status_numbers(status: &str, label: &str) -> Vec<u32> {
-    let line = status.lines().find_map(|line| line.strip_prefix(label));
-    let words = line.unwrap_or_default().split_whitespace();
-    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 impl fmt::Display for AgentUser {

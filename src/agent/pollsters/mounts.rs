@@ -1,10 +1,11 @@
 //! Finds the file system of a path, and whether it is a network mount, in the text of `/proc/self/mountinfo`.
 //!
 //! Pure: no I/O and no clock.
-//!
-//! The format is described in proc_pid_mountinfo(5).
 
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+
+use procfs_core::process::MountInfo;
 
 /// Name prefixes of network block devices.
 const NETWORK_DEVICE_PREFIXES: &[&str] = &["/dev/drbd", "/dev/nbd", "/dev/rbd"];
@@ -22,8 +23,8 @@ pub(crate) struct Mount {
     pub(crate) root: PathBuf,
     /// The mount point.
     pub(crate) point: PathBuf,
-    /// The file system's own options, separated by commas.
-    options: String,
+    /// The file system's own options.
+    options: HashMap<String, Option<String>>,
 }
 
 impl Mount {
@@ -51,8 +52,7 @@ impl Mount {
 
     /// Returns the value of one of the file system's own options.
     pub(crate) fn option(&self, name: &str) -> Option<&str> {
-        let mut options = self.options.split(',');
-        options.find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
+        self.options.get(name)?.as_deref()
     }
 
     /// Whether the file system is accessed over a network.
@@ -69,26 +69,14 @@ impl Mount {
 
     /// Parses one line of mountinfo.
     fn parse_line(line: &str) -> Option<Self> {
-        // The format is `ID PARENT DEVICE ROOT POINT OPTIONS [TAG...] - TYPE SOURCE OPTIONS`.
-        let (mount_fields, file_system_fields) = line.split_once(" - ")?;
-
-        let mut fields = mount_fields.split(' ').skip(2);
-        let device = fields.next()?;
-        let root = fields.next()?;
-        let point = fields.next()?;
-
-        let mut fields = file_system_fields.split(' ');
-        let kind = fields.next()?;
-        let source = fields.next()?;
-        let options = fields.next().unwrap_or_default();
-
+        let mount = MountInfo::from_line(line).ok()?;
         Some(Mount {
-            kind: kind.to_owned(),
-            source: unescaped(source),
-            options: options.to_owned(),
-            device: device.to_owned(),
-            root: unescaped(root).into(),
-            point: unescaped(point).into(),
+            kind: mount.fs_type,
+            source: unescaped(mount.mount_source.as_deref().unwrap_or("none")),
+            options: mount.super_options,
+            device: mount.majmin,
+            root: unescaped(&mount.root).into(),
+            point: unescaped(&mount.mount_point.to_string_lossy()).into(),
         })
     }
 }

@@ -12,6 +12,8 @@ use ha_model::closed_list;
 use ha_support::clock;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use procfs_core::process::Stat;
+use procfs_core::{FromRead as _, Lock, LockType, Locks};
 
 use crate::workers::within;
 use crate::{DaemonError, Stop};
@@ -109,34 +111,17 @@ pub fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
 /// a different inode number than `stat`. The fallback is therefore the PID recorded in the lock file, provided that
 /// this process holds any `flock`.
 fn find_holder(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
-    let held: Vec<HeldLock> = locks.lines().filter_map(parse_flock).collect();
-    if let Some(lock) = held.iter().find(|lock| lock.inode == inode) {
-        return Some(lock.pid);
-    }
-    let recorded_pid: u32 = recorded_pid.trim().parse().ok()?;
-    let recorded_lock = held.iter().find(|lock| lock.pid == recorded_pid);
-    recorded_lock.map(|lock| lock.pid)
-}
-
-/// An `flock` that a process holds.
-struct HeldLock {
-    pid: u32,
-    inode: u64,
-}
-
-/// Parses a line of `/proc/locks`, such as `2: FLOCK ADVISORY WRITE 812 fe:00:78 0 EOF`. Returns `None` for other kinds
-/// of locks, and for waiting processes, whose lines have an arrow before the kind.
-fn parse_flock(line: &str) -> Option<HeldLock> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let [_number, "FLOCK", _advisory, _access, pid, file, ..] = words.as_slice() else {
-        return None;
-    };
-    // The file is given as MAJOR:MINOR:INODE.
-    let inode = file.rsplit(':').next()?;
-    Some(HeldLock {
-        pid: pid.parse().ok()?,
-        inode: inode.parse().ok()?,
-    })
+    let held: Vec<Lock> = locks
+        .lines()
+        // An arrow marks a process that waits for the lock.
+        .filter(|line| !line.contains("->"))
+        .filter_map(|line| Locks::from_read(line.as_bytes()).ok()?.0.pop())
+        .filter(|lock| lock.lock_type == LockType::FLock)
+        .collect();
+    let recorded_pid = recorded_pid.trim().parse().ok();
+    let by_inode = held.iter().find(|lock| lock.inode == inode);
+    let lock = by_inode.or_else(|| held.iter().find(|lock| lock.pid == recorded_pid))?;
+    lock.pid?.try_into().ok()
 }
 
 /// Acquires the lock, retrying until `deadline` while another process holds it.
@@ -186,10 +171,8 @@ fn open_lock_file(path: &Path) -> io::Result<File> {
 
 /// Whether a process has exited except for threads that are blocked in the kernel and cannot be killed.
 fn is_exiting(pid: &str) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The state follows the name in parentheses, which may itself contain ") ". Z is a zombie, and X is dead.
-    let after_name = stat.rsplit_once(") ");
-    after_name.is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']))
+    // Z is a zombie, and X is dead.
+    Stat::from_file(format!("/proc/{pid}/stat")).is_ok_and(|stat| matches!(stat.state, 'Z' | 'X'))
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Sets up a daemon's process: umask, core dumps, logging, memory locking and the instance lock.
 
-use std::fs;
 use std::path::Path;
 
 use ha_config::Settings;
@@ -9,6 +8,8 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 
 use super::instance_lock::{self, Role};
 use super::process_metrics;
@@ -89,27 +90,5 @@ fn may_lock_memory() -> bool {
     if is_unlimited {
         return true;
     }
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    effective_capabilities(&status) & CAP_IPC_LOCK != 0
-}
-
-/// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.
-pub fn effective_capabilities(status: &str) -> u64 {
-    match status.lines().find_map(|line| line.strip_prefix("CapEff:")) {
-        Some(hex) => u64::from_str_radix(hex.trim(), 16).unwrap_or(0),
-        None => 0,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn effective_capabilities_are_parsed_from_proc_status() {
-        let status = "Name:\tx\nCapPrm:\tffff\nCapEff:\t0000000000004000\nCapBnd:\t0\n";
-        assert_eq!(effective_capabilities(status), CAP_IPC_LOCK);
-        assert_eq!(effective_capabilities("Name:\tx\n"), 0);
-        assert_eq!(effective_capabilities("CapEff:\tx\n"), 0);
-    }
+    Status::from_file("/proc/self/status").is_ok_and(|status| status.capeff & CAP_IPC_LOCK != 0)
 }

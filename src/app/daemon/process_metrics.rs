@@ -9,6 +9,8 @@ use ha_support::clock;
 use ha_support::metrics::metrics;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeVal;
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 
 metrics! {
     /// Process metrics common to all daemons.
@@ -47,22 +49,16 @@ pub fn measure(is_ready: bool) {
         let increase_seconds = used.as_secs_f64() - exported_seconds;
         CPU.add(&[], increase_seconds.max(0.0));
     }
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = Status::from_file("/proc/self/status").ok();
     // Unlike `set`, `show` takes an option, and removes the series for `None`.
-    let resident = parse_status_field(&status, "VmRSS:");
+    let resident = status.as_ref().and_then(|status| status.vmrss);
     RESIDENT.show(&[], resident.map(|kilobytes| kilobytes * 1024));
-    THREADS.show(&[], parse_status_field(&status, "Threads:"));
+    THREADS.show(&[], status.map(|status| status.threads));
     // Exclude the descriptor that `read_dir` itself opens.
     let open_fds = fs::read_dir("/proc/self/fd").map(|entries| entries.count().saturating_sub(1));
     OPEN_FDS.show(&[], open_fds.ok());
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| soft);
     MAX_FDS.show(&[], limit.ok());
-}
-
-/// Parses a numeric field of `/proc/self/status`.
-fn parse_status_field(status: &str, name: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
 }
 
 fn to_duration(time: TimeVal) -> Duration {
@@ -74,14 +70,6 @@ fn to_duration(time: TimeVal) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numeric_fields_are_parsed_from_proc_status() {
-        let status = "Name:\tx\nVmRSS:\t   18432 kB\nThreads:\t11\n";
-        assert_eq!(parse_status_field(status, "VmRSS:"), Some(18432));
-        assert_eq!(parse_status_field(status, "Threads:"), Some(11));
-        assert_eq!(parse_status_field("VmRSS: many\n", "VmRSS:"), None);
-    }
 
     #[test]
     fn measure_reports_threads_memory_and_descriptors() {

@@ -5,9 +5,9 @@
 //! addresses, the configured ones and the witnesses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
@@ -15,6 +15,8 @@ use std::time::Duration;
 use ha_model::{ProbeTargets, Shared};
 use ha_support::clock;
 use ha_support::log::now_and_then;
+use procfs_core::FromRead as _;
+use procfs_core::net::RouteEntries;
 
 use super::super::ping::routes::Routes;
 use super::targets::{Observer, Target, select};
@@ -145,8 +147,12 @@ impl Reader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
-        let witnesses = parse_routers(&table)
+        let routes =
+            RouteEntries::from_file("/proc/net/route").map_or(Vec::new(), |routes| routes.0);
+        let witnesses = routes
+            .iter()
+            .map(|route| IpAddr::V4(route.gateway))
+            .filter(|router| !router.is_unspecified())
             .chain(self.gateways.iter().copied())
             .collect();
         Ok(Inputs { text, witnesses })
@@ -178,21 +184,10 @@ fn parse_targets_file(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
     Ok(hosts)
 }
 
-/// The next hops in the text of `/proc/net/route`.
-fn parse_routers(table: &str) -> impl Iterator<Item = IpAddr> {
-    table.lines().filter_map(|line| {
-        // The third column is the router in hexadecimal, or 0 for a route without one.
-        let router = u32::from_str_radix(line.split_whitespace().nth(2)?, 16).ok()?;
-        if router == 0 {
-            return None;
-        }
-        // The kernel prints the address's four bytes as a native-endian integer.
-        Some(IpAddr::V4(Ipv4Addr::from(router.to_ne_bytes())))
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
