@@ -1,9 +1,8 @@
-//! Fuzz target for replies: ICMP packets from any sender, netlink messages, Ceph's sessions and a BMC's event log.
+//! Fuzz target for replies: ICMP packets from any sender, the kernel's list of connections, Ceph's sessions and a BMC's event log.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ha_agent::pollsters::ping::icmp::{self, Family, SocketKind};
-use ha_agent::pollsters::ping::netlink;
 use ha_agent::pollsters::storage::connections;
 use ha_decider_core::{BmcLog, LogEntry};
 use ha_fence::CephClient;
@@ -27,8 +26,6 @@ pub(super) fn replies(bytes: &[u8]) {
         }
     }
     let _ = icmp::sequence_of_request(bytes);
-    let _ = (netlink::read_route(bytes), netlink::read_link(bytes));
-    let _ = netlink::is_silent(bytes);
     let _ = connections::read_connections(bytes, &mut Vec::new());
     let _ = CephClient::parse_sessions(&String::from_utf8_lossy(bytes))
         .map(|all| all.iter().all(CephClient::may_break_locks));

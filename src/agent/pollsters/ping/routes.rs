@@ -178,7 +178,7 @@ impl Routes {
     /// Whether the interface is enabled but has no carrier.
     pub(crate) fn lacks_carrier(&mut self, index: u32) -> io::Result<bool> {
         let response = self.query(&netlink::ask_link(index))?;
-        Ok(netlink::lacks_carrier(response))
+        Ok(netlink::read_link(response).is_some_and(|link| link.lacks_carrier))
     }
 
     /// Asks the kernel for a route; `None` if it has none.

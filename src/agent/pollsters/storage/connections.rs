@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use netlink_packet_core::parse_ip;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::pollsters::ping::netlink::{self, Dump};
@@ -57,8 +58,8 @@ pub(super) fn established() -> io::Result<Vec<Connection>> {
 
 /// Appends the connections in one datagram of a dump.
 pub fn read_connections(datagram: &[u8], connections: &mut Vec<Connection>) -> Dump {
-    netlink::read_dump(datagram, |message| {
-        connections.extend(read_connection(message));
+    netlink::read_dump(datagram, |body| {
+        connections.extend(read_connection(body));
     })
 }
 
@@ -69,19 +70,18 @@ fn request(family: i32) -> Vec<u8> {
     let mut body = vec![byte(family), byte(libc::IPPROTO_TCP), extensions, 0];
     body.extend(states.to_ne_bytes());
     body.resize(REQUEST_LEN, 0);
-    netlink::build_request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)
+    netlink::ask_dump(SOCK_DIAG_BY_FAMILY, body)
 }
 
-fn read_connection(message: &[u8]) -> Option<Connection> {
-    let body = netlink::body_of(message, SOCK_DIAG_BY_FAMILY)?;
+fn read_connection(body: &[u8]) -> Option<Connection> {
     let is_ipv4 = i32::from(*body.first()?) == libc::AF_INET;
     let address_len = if is_ipv4 { 4 } else { 16 };
     let address_at = |at: usize| {
-        let address = netlink::decode_address(body.get(at..at + address_len)?)?;
+        let address = parse_ip(body.get(at..at + address_len)?).ok()?;
         Some(address.to_canonical())
     };
     let port = u16::from_be_bytes(bytes_at(body, IDIAG_DPORT_OFFSET)?);
-    let info = netlink::find_attribute(body.get(MESSAGE_LEN..)?, INET_DIAG_INFO)?;
+    let info = netlink::attribute(body, MESSAGE_LEN, INET_DIAG_INFO)?.value();
     Some(Connection {
         cookie: u64::from_ne_bytes(bytes_at(body, IDIAG_COOKIE_OFFSET)?),
         local: address_at(IDIAG_SRC_OFFSET)?,
