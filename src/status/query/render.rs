@@ -4,8 +4,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use comfy_table::{ColumnConstraint, LineStyle, Table, Width, presets};
 use ha_model::query::Row;
-use ha_support::text::{columns as width_of, escaped, pad_right, printable, sanitize};
+use ha_support::text::{escaped, printable, sanitize};
 use serde_json::Value;
 
 use super::Column;
@@ -27,8 +28,10 @@ pub struct Answer {
     format: Format,
     columns: &'static [Column],
     is_terminal: bool,
-    /// The table's column widths, determined by the first page.
-    widths: Vec<usize>,
+    /// The least width of each column of a table: the greatest that an earlier page needed.
+    widths: Vec<u16>,
+    /// The line that ends a table.
+    bottom_border: String,
     rows_rendered: u64,
 }
 
@@ -40,86 +43,73 @@ impl Answer {
             columns,
             is_terminal,
             widths: Vec::new(),
+            bottom_border: String::new(),
             rows_rendered: 0,
         }
     }
 
     /// Renders a page of rows, preceded by the header if it is the first. Each row has a value for every column.
     pub fn rows(&mut self, rows: &[Row]) -> String {
-        let is_first_page = self.rows_rendered == 0 && !rows.is_empty();
-        let mut text = if is_first_page {
-            self.start_output(rows)
-        } else {
-            String::new()
-        };
-        for row in rows {
-            let line = match self.format {
-                Format::Table => self.table_line(&self.table_cells(row)),
-                Format::Json if self.rows_rendered == 0 => format!("\n{}", self.json_row(row)),
-                Format::Json => format!(",\n{}", self.json_row(row)),
-                Format::Csv => self.csv_row(row),
-            };
-            text += &line;
-            self.rows_rendered += 1;
+        if rows.is_empty() {
+            return String::new();
         }
-        text
+        self.page(rows)
     }
 
     /// Renders the text that follows the last row.
     pub fn end(&mut self) -> String {
         // An empty result still needs its header.
         let header = if self.rows_rendered == 0 {
-            self.start_output(&[])
+            self.page(&[])
         } else {
             String::new()
         };
         let footer = match self.format {
-            Format::Table => self.table_rule(),
-            Format::Json if self.rows_rendered > 0 => "\n]\n".to_owned(),
-            Format::Json => "]\n".to_owned(),
-            Format::Csv => String::new(),
+            Format::Table => &self.bottom_border,
+            Format::Json if self.rows_rendered > 0 => "\n]\n",
+            Format::Json => "]\n",
+            Format::Csv => "",
         };
-        header + &footer
+        header + footer
     }
 
-    /// Starts the output, and returns its header. `first_page` determines the widths of a table's columns.
-    fn start_output(&mut self, first_page: &[Row]) -> String {
+    fn page(&mut self, rows: &[Row]) -> String {
+        let is_first = self.rows_rendered == 0;
+        self.rows_rendered += rows.len() as u64;
         match self.format {
-            Format::Table => {
-                self.fit_widths_to(first_page);
-                let rule = self.table_rule();
-                let headings = self.table_line(&self.table_headings());
-                format!("{rule}{headings}{rule}")
+            Format::Table => self.table_page(rows, is_first),
+            Format::Json => {
+                let lines = rows.iter().map(|row| format!("\n{}", self.json_row(row)));
+                let start = if is_first { "[" } else { "," };
+                start.to_owned() + &Vec::from_iter(lines).join(",")
             }
-            Format::Json => "[".to_owned(),
             Format::Csv => {
-                let names: Vec<&str> = self.columns.iter().map(|column| column.name).collect();
-                names.join(",") + "\n"
+                let names = Vec::from_iter(self.columns.iter().map(|column| column.name));
+                let header = is_first.then(|| names.join(",") + "\n");
+                let lines = rows.iter().map(|row| self.csv_row(row));
+                header.into_iter().chain(lines).collect()
             }
         }
     }
 
-    /// Widens each column of the table to its longest cell in `rows`, or to its heading.
-    fn fit_widths_to(&mut self, rows: &[Row]) {
-        self.widths = self
-            .table_headings()
-            .iter()
-            .map(|heading| width_of(heading))
+    /// Renders rows as a part of one table, which has the look of the Ceilometer client's.
+    fn table_page(&mut self, rows: &[Row], is_first: bool) -> String {
+        let rule = LineStyle::new('+', '-', '+', '+');
+        let at_least = |width: &u16| ColumnConstraint::LowerBoundary(Width::Fixed(*width));
+        let mut table = Table::new();
+        table
+            .load_style(presets::ASCII_FULL_CONDENSED.header_separator(rule))
+            .set_header(self.columns.iter().filter_map(|column| column.heading))
+            .add_rows(rows.iter().map(|row| self.table_cells(row)))
+            .set_constraints(self.widths.iter().map(at_least));
+        let mut lines: Vec<String> = table.lines().map(|line| line + "\n").collect();
+        self.bottom_border = lines.pop().unwrap_or_default();
+        let columns = self.bottom_border.trim_end().trim_matches('+').split('+');
+        self.widths = columns
+            .map(|dashes| dashes.len().try_into().unwrap_or(u16::MAX))
             .collect();
-        for row in rows {
-            let cells = self.table_cells(row);
-            for (width, cell) in self.widths.iter_mut().zip(cells) {
-                *width = width_of(&cell).max(*width);
-            }
-        }
-    }
-
-    fn table_headings(&self) -> Vec<String> {
-        self.columns
-            .iter()
-            .filter_map(|column| column.heading)
-            .map(str::to_owned)
-            .collect()
+        let header_lines = if is_first { 0 } else { 3 };
+        lines.into_iter().skip(header_lines).collect()
     }
 
     /// Returns a row's cells for the columns that tables show.
@@ -130,27 +120,6 @@ impl Answer {
             .filter(|(column, _)| column.heading.is_some())
             .map(|(_, value)| printable(&format_value(value)))
             .collect()
-    }
-
-    /// Renders a horizontal line of the table, such as `+------+----+`.
-    fn table_rule(&self) -> String {
-        let dashes: Vec<String> = self
-            .widths
-            .iter()
-            // Each cell has a space on either side.
-            .map(|width| "-".repeat(width + 2))
-            .collect();
-        format!("+{}+\n", dashes.join("+"))
-    }
-
-    /// Renders one line of the table, with each cell padded to the width of its column.
-    fn table_line(&self, cells: &[String]) -> String {
-        let cells: Vec<String> = cells
-            .iter()
-            .zip(&self.widths)
-            .map(|(text, width)| pad_right(text, *width))
-            .collect();
-        format!("| {} |\n", cells.join(" | "))
     }
 
     fn json_row(&self, row: &Row) -> String {
@@ -259,7 +228,7 @@ mod tests {
 
     #[test]
     fn paged_output_equals_unpaged_output() {
-        let rows = [meter("a", "x"), meter("b", "y"), meter("c", "z")];
+        let rows = [meter("a-wide-name", "x"), meter("b", "y"), meter("c", "z")];
         for format in [Format::Table, Format::Json, Format::Csv] {
             let whole = all(format, false, &rows);
             let mut answer = Answer::new(format, METERS, false);
