@@ -11,3 +11,4 @@ pub mod metrics;
 pub mod pem;
 pub mod printer;
 pub mod text;
+pub mod yaml;

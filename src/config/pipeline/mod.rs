@@ -8,6 +8,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use ha_support::yaml::{self, Rules};
+
 use crate::{FILE_BYTES_MAX, Problem, Problems, Severity, settle};
 
 mod amqp_target;
@@ -18,7 +20,6 @@ mod meters;
 mod reader;
 mod target;
 mod url_problem;
-mod yaml;
 
 pub use amqp_target::{DeliveryPolicy, NotifierTarget};
 pub use difference::differences;
@@ -106,14 +107,14 @@ pub fn parse(
         let message = format!("file is too large: {size} bytes, limit {FILE_BYTES_MAX}");
         return Err(fatal_problem(None, message));
     }
-    let root = yaml::read(text).map_err(|error| {
+    let root = yaml::read(text, Rules::SETTINGS).map_err(|error| {
         let hint = if text.contains('\u{a0}') {
             "; the file contains non-breaking spaces, perhaps pasted from a web page"
         } else {
             ""
         };
-        let message = format!("invalid YAML: {}{hint}", error.message);
-        fatal_problem(error.line, message)
+        let message = error.message + hint;
+        fatal_problem(Some(error.line), message)
     })?;
     let mut reader = reader::Reader::new(path, against);
     let pipeline = reader.read_pipeline(&root);

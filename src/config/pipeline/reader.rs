@@ -22,11 +22,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_saphyr::Spanned;
+use ha_support::yaml::{Entry, Node, Value};
 
 use super::target::{ParsedUrl, query_of_hostless_udp_url};
 use super::url_problem::UrlWarning;
-use super::yaml::{Kind, Node, line_of};
 use super::{
     Against, KEYS, MeterFilter, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
 };
@@ -116,7 +115,7 @@ struct Location {
 /// The entries of a YAML map, with the location used to report problems with the map itself.
 struct Fields<'n> {
     map_location: Location,
-    entries: &'n [(Spanned<String>, Node)],
+    entries: &'n [Entry],
 }
 
 impl<'n> Fields<'n> {
@@ -132,21 +131,21 @@ impl<'n> Fields<'n> {
     fn get_non_null(&self, name: &str) -> Option<&'n Node> {
         self.entries
             .iter()
-            .find(|(key, node)| key.value == name && !matches!(node.value, Kind::Null))
-            .map(|(_, node)| node)
+            .find(|entry| *entry.key == *name && !matches!(entry.node.value, Value::Empty))
+            .map(|entry| &entry.node)
     }
 
     /// Whether a field that should hold a list is missing or holds an empty one.
     fn is_missing_or_empty(&self, name: &str) -> bool {
         self.get(name)
-            .is_none_or(|node| matches!(&node.value, Kind::List(items) if items.is_empty()))
+            .is_none_or(|node| matches!(&node.value, Value::List(items) if items.is_empty()))
     }
 
     /// Returns the location for a problem with a field. The line is that of the field's key.
     fn locate_field(&self, name: &str) -> Location {
-        let key = self.entries.iter().find(|(key, _)| key.value == name);
+        let entry = self.entries.iter().find(|entry| *entry.key == *name);
         Location {
-            line: key.map_or(self.map_location.line, |(key, _)| line_of(key)),
+            line: entry.map_or(self.map_location.line, |entry| Some(entry.line)),
             title: format!("{}: {name}", self.map_location.title),
         }
     }
@@ -154,7 +153,7 @@ impl<'n> Fields<'n> {
     /// Returns the location for a problem with one value inside a field. The line is that of the value.
     fn locate_value(&self, name: &str, node: &Node) -> Location {
         Location {
-            line: line_of(node),
+            line: Some(node.line),
             ..self.locate_field(name)
         }
     }
@@ -334,7 +333,7 @@ impl<'a> Reader<'a> {
         let has_non_string_item = meters.len() < nodes.len();
         let is_not_a_list = fields
             .get("meters")
-            .is_some_and(|node| !matches!(node.value, Kind::List(_)));
+            .is_some_and(|node| !matches!(node.value, Value::List(_)));
         let has_wrong_type = has_non_string_item || is_not_a_list;
         if !has_wrong_type {
             self.error(fields.locate_field("meters"), error.to_string());
@@ -484,12 +483,12 @@ impl<'a> Reader<'a> {
     fn read_fields<'n>(&mut self, node: &'n Node, map_kind: MapKind) -> Option<Fields<'n>> {
         let known_keys = map_kind.known_keys();
         let mut map_location = Location {
-            line: line_of(node),
+            line: Some(node.line),
             title: map_kind.noun().to_owned(),
         };
-        let Kind::Map(entries) = &node.value else {
+        let Value::Map(entries) = &node.value else {
             let is_old_format =
-                map_kind == MapKind::TopLevel && matches!(node.value, Kind::List(_));
+                map_kind == MapKind::TopLevel && matches!(node.value, Value::List(_));
             let found = node.value.type_name();
             let known_keys = known_keys.join(", ");
             let hint = if is_old_format { OLD_FORMAT_HINT } else { "" };
@@ -498,17 +497,17 @@ impl<'a> Reader<'a> {
             return None;
         };
         if let Some(name) = name_field(node)
-            && let Kind::Text(name) = &name.value
+            && let Value::Text(name) = &name.value
             && !name.is_empty()
         {
             map_location.title = format!("{} {}", map_kind.noun(), quote_if_needed(name));
         }
-        for (key, _) in entries {
+        for entry in entries.iter() {
             let location = Location {
-                line: line_of(key),
+                line: Some(entry.line),
                 ..map_location.clone()
             };
-            self.check_key(location, &key.value, known_keys);
+            self.check_key(location, &entry.key, known_keys);
         }
         Some(Fields {
             map_location,
@@ -597,7 +596,7 @@ impl<'a> Reader<'a> {
         let Some(node) = fields.get(name) else {
             return &[];
         };
-        if let Kind::List(items) = &node.value {
+        if let Value::List(items) = &node.value {
             return items;
         }
         // Capitalize the field's name, because it starts the message.
@@ -616,7 +615,7 @@ impl<'a> Reader<'a> {
         name: &str,
         node: &'n Node,
     ) -> Option<&'n str> {
-        let Kind::Text(text) = &node.value else {
+        let Value::Text(text) = &node.value else {
             let found = node.value.type_name();
             let message = format!("found {found}, expected a string; put it in quotes");
             self.error(fields.locate_value(name, node), message);
@@ -654,20 +653,19 @@ impl<'a> Reader<'a> {
 
 /// Returns the value of the `name` key, if `node` is a map that has one.
 fn name_field(node: &Node) -> Option<&Node> {
-    let Kind::Map(entries) = &node.value else {
+    let Value::Map(entries) = &node.value else {
         return None;
     };
-    let (_, name) = entries.iter().find(|(key, _)| key.value == "name")?;
-    Some(name)
+    let name = entries.iter().find(|entry| &*entry.key == "name")?;
+    Some(&name.node)
 }
 
-/// Returns the number in a node, which may also be written as a string. NaN does not count as a number.
+/// Returns the number in a node. NaN does not count as a number.
 fn number_in(node: &Node) -> Option<f64> {
-    let number: f64 = match &node.value {
-        Kind::Number(number) => *number,
-        Kind::Text(text) => text.trim().parse().ok()?,
-        Kind::Null | Kind::Bool | Kind::List(_) | Kind::Map(_) => return None,
+    let Value::Text(text) = &node.value else {
+        return None;
     };
+    let number: f64 = text.trim().parse().ok()?;
     (!number.is_nan()).then_some(number)
 }
 
@@ -702,11 +700,10 @@ fn missing_key_hint(name: &str) -> &'static str {
     found.map_or("", |(_, words)| words)
 }
 
-/// Describes a value for a message: a string in quotes, a number as it is, and anything else by its type.
+/// Describes a value for a message: a string in quotes, and anything else by its type.
 fn describe_node(node: &Node) -> String {
     match &node.value {
-        Kind::Text(text) => quoted(text),
-        Kind::Number(number) => number_text(*number),
+        Value::Text(text) => quoted(text),
         other => other.type_name().to_owned(),
     }
 }

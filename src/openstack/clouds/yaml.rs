@@ -7,127 +7,86 @@
 //!     regions: [east, {name: west, values: {interface: internal}}]
 //! ```
 //!
-//! Each cloud becomes one flat map of keys. The visitors are written by hand, so that values stay text exactly as
-//! written, and unknown keys can be reported.
+//! Each cloud becomes one flat map of keys.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use serde::Deserialize;
-use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
+use ha_support::yaml::{self, Entry, Node, Problem, Rules, Value};
 
 use super::cloud::{Cloud, Region};
 
-/// Maximum nesting depth, which limits the parser's stack use. Real files have six levels.
-const DEPTH_MAX: usize = 16;
-
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
-    #[derive(Deserialize)]
-    struct Document {
-        #[serde(alias = "public-clouds")]
-        clouds: Option<BTreeMap<String, Cloud>>,
+    read_clouds(text).map_err(|Problem { line, message }| format!("at line {line}: {message}"))
+}
+
+fn read_clouds(text: &str) -> Result<BTreeMap<String, Cloud>, Problem> {
+    let mut clouds = BTreeMap::new();
+    for section in entries(&yaml::read(text, Rules::SETTINGS)?)? {
+        if matches!(&*section.key, "clouds" | "public-clouds") {
+            for cloud in entries(&section.node)? {
+                clouds.insert(cloud.key.to_string(), read_cloud(&cloud.node)?);
+            }
+        }
     }
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! { max_depth: DEPTH_MAX, max_documents: 1 },
-        with_snippet: false,
+    Ok(clouds)
+}
+
+/// Reads a cloud's entry, its `auth` section, or the `values` of a region.
+fn read_cloud(map: &Node) -> Result<Cloud, Problem> {
+    let mut cloud = Cloud::default();
+    let mut auth = Cloud::default();
+    for Entry { key, node, .. } in entries(map)? {
+        let key = key.replace('-', "_");
+        match (key.as_str(), &node.value) {
+            ("auth", _) => auth = read_cloud(node)?,
+            ("regions", Value::List(regions)) => {
+                cloud.regions = regions.iter().map(read_region).collect::<Result<_, _>>()?;
+            }
+            ("regions", Value::Empty) => {}
+            ("regions", _) => return Err(unexpected(node, "a list")),
+            _ if Cloud::is_used_key(&key) => cloud.set(key, Some(text(node)?)),
+            _ => cloud.record_if_unknown(key),
+        }
+    }
+    // The keys of the `auth` section take precedence, wherever it appears in the entry.
+    cloud.merge(auth);
+    Ok(cloud)
+}
+
+/// Reads either a region's name, or a map with `name` and `values`.
+fn read_region(item: &Node) -> Result<Region, Problem> {
+    let mut region = Region::default();
+    let Value::Map(entries) = &item.value else {
+        region.name = text(item)?;
+        return Ok(region);
     };
-    match serde_saphyr::from_str_with_options::<Option<Document>>(text, options) {
-        Ok(Some(document)) => Ok(document.clouds.unwrap_or_default()),
-        // The file is empty.
-        Ok(None) => Ok(BTreeMap::new()),
-        // Report only the location, because the parser's own message may quote a password.
-        Err(error) => {
-            let place = error.location().map_or(String::new(), |at| {
-                format!(" at line {}, column {}", at.line(), at.column())
-            });
-            Err(format!(
-                "invalid YAML or structure{place}; indent with spaces, give each key once, \
-                 and quote values with special characters"
-            ))
+    for Entry { key, node, .. } in entries.iter() {
+        match &**key {
+            "name" => region.name = text(node)?,
+            "values" => region.values.merge(read_cloud(node)?),
+            _ => region.values.record_if_unknown(key.to_string()),
         }
     }
+    Ok(region)
 }
 
-impl<'de> Deserialize<'de> for Cloud {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(CloudVisitor)
-    }
-}
-
-/// Reads a map of keys: a cloud's entry, its `auth` section, or the `values` of a region.
-struct CloudVisitor;
-
-impl<'de> Visitor<'de> for CloudVisitor {
-    type Value = Cloud;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a map")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Cloud, A::Error> {
-        let mut cloud = Cloud::default();
-        let mut auth = None;
-        while let Some(key) = map.next_key::<String>()? {
-            let key = key.replace('-', "_");
-            match key.as_str() {
-                "auth" => auth = map.next_value::<Option<Cloud>>()?,
-                "regions" => {
-                    cloud.regions = map.next_value::<Option<Vec<Region>>>()?.unwrap_or_default();
-                }
-                _ if Cloud::is_used_key(&key) => cloud.set(key, map.next_value()?),
-                _ => {
-                    // The value of any other key may have any shape.
-                    map.next_value::<IgnoredAny>()?;
-                    cloud.record_if_unknown(key);
-                }
-            }
-        }
-        // The keys of the `auth` section take precedence, wherever it appears in the entry.
-        cloud.merge(auth.unwrap_or_default());
-        Ok(cloud)
+fn entries(node: &Node) -> Result<&[Entry], Problem> {
+    match &node.value {
+        Value::Map(entries) => Ok(entries),
+        Value::Empty => Ok(&[]),
+        _ => Err(unexpected(node, "a map; check the indentation")),
     }
 }
 
-impl<'de> Deserialize<'de> for Region {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(RegionVisitor)
+fn text(node: &Node) -> Result<String, Problem> {
+    match &node.value {
+        Value::Text(text) => Ok(text.to_string()),
+        Value::Empty => Ok(String::new()),
+        _ => Err(unexpected(node, "a string; put it in quotes")),
     }
 }
 
-/// Reads an entry of `regions`: either a region name, or a map with `name` and `values`.
-struct RegionVisitor;
-
-impl<'de> Visitor<'de> for RegionVisitor {
-    type Value = Region;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a region")
-    }
-
-    fn visit_str<E: Error>(self, name: &str) -> Result<Region, E> {
-        Ok(Region {
-            name: name.to_owned(),
-            values: Cloud::default(),
-        })
-    }
-
-    /// YAML reads an unquoted region name such as `1` as a number.
-    fn visit_u64<E: Error>(self, name: u64) -> Result<Region, E> {
-        self.visit_str(&name.to_string())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Region, A::Error> {
-        let mut region = Region::default();
-        while let Some(key) = map.next_key::<String>()? {
-            match key.as_str() {
-                "name" => region.name = map.next_value()?,
-                "values" => region.values = map.next_value::<Option<Cloud>>()?.unwrap_or_default(),
-                _ => {
-                    map.next_value::<IgnoredAny>()?;
-                    region.values.record_if_unknown(key);
-                }
-            }
-        }
-        Ok(region)
-    }
+fn unexpected(node: &Node, expected: &str) -> Problem {
+    let found = node.value.type_name();
+    Problem::at(node.line, format!("found {found}, expected {expected}"))
 }
