@@ -263,9 +263,7 @@ impl Transaction {
             .await?;
 
         let mut report = StoreReport::default();
-        // Turn downsampling off. It would note a reading as the history sample of its period, but no history is written
-        // here.
-        self.downsampling = Downsampling::default();
+        self.downsampling = self.downsampling.without_periods();
         self.catch_up_states(&deduplicated, &registered).await?;
         // Without the quiet route, each instance's row records its own history samples, and must be current for that.
         let detection = if self.uses_quiet_route {

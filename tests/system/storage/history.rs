@@ -65,6 +65,16 @@ async fn history(scratch: &Scratch) -> Vec<u64> {
 }
 
 on_each_engine! {
+    async fn sparse_history_rewrites_no_unchanged_power_state_from_the_live_queue(scratch: Scratch) {
+        let db = open(&scratch).await;
+        db.set_sparse_history(true);
+        for (seq, volume, stored_seq) in [(1, 1.0, "1"), (2, 1.0, "1"), (3, 5.0, "3")] {
+            let state = about("power.state", "a", volume, reading(seq, 3, 1.0));
+            db.store_states(&[Arc::new(state)]).await.unwrap();
+            assert_eq!(scratch.query_lines("SELECT seq FROM ha_state").await, [stored_seq]);
+        }
+    }
+
     /// Six samples of a 1 s source span three minutes, and failures are not overrepresented among them.
     async fn downsampling_preserves_the_results_of_the_last_six_query(scratch: Scratch) {
         let db = open(&scratch).await;

@@ -73,6 +73,14 @@ impl Downsampling {
         Downsampling { is_sparse, ..self }
     }
 
+    /// For updating states without writing history: no reading is noted as the sample of its period.
+    pub(crate) fn without_periods(self) -> Self {
+        Downsampling {
+            period_micros: 0,
+            ..self
+        }
+    }
+
     /// Whether downsampling is off.
     pub(crate) fn keeps_every_reading(self) -> bool {
         self.period_micros == 0

@@ -446,6 +446,12 @@ impl QuietFrames {
         host.is_some_and(|host| host.has_kept_from_broker(reading.order))
     }
 
+    /// Whether this collector accounts for unchanged frames of this run of an agent.
+    pub(crate) fn follows(&self, reporter: &str, epoch: i64) -> bool {
+        let host = self.hosts.get(reporter);
+        host.is_some_and(|host| host.followed_watermarks(epoch).next().is_some())
+    }
+
     /// Whether the writer can skip recording in `ha_path` that a reading arrived over this path.
     ///
     /// It can if a watermark already records more frequent arrivals of the same host on that path. For example, a poll

@@ -310,7 +310,11 @@ impl Transaction {
                     }
                 }
                 // The state has the same reading as before, and only its latest history sample is new.
-                None if change.is_same_run => sample_rows.push(sample_row(key, &state)),
+                None if change.is_same_run => {
+                    if !self.notes_samples_in_cache(key) {
+                        sample_rows.push(sample_row(key, &state));
+                    }
+                }
                 // A late reading showed that the value has held for less time than recorded.
                 None => {
                     self.detach_from_round(key, &state).await?;
@@ -324,6 +328,15 @@ impl Transaction {
             .change(&SAMPLED_STATES, RECORD_LATEST_SAMPLE, sample_rows)
             .await?;
         self.session.put(&STATES, state_rows).await
+    }
+
+    /// Whether only the cache records a state's next sample, as for the frames that the quiet route keeps. A collector
+    /// that takes the host over may then store a second sample of that period.
+    fn notes_samples_in_cache(&self, key: StateKey<'_>) -> bool {
+        self.cache.state(key).is_some_and(|cached| {
+            let epoch = cached.run.order.epoch;
+            cached.in_history.is_some() && self.quiet_frames.lock().follows(key.reporter, epoch)
+        })
     }
 
     /// Writes the shared rounds. Returns which row records each state, in the order of `changes`, or None for a state

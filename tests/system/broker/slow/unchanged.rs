@@ -15,6 +15,10 @@ const UP_WITHOUT_WRITES: &str = "SELECT count(*) FROM ha_present AS present \
      WHERE meter = 'storage_connectivity' AND verdict = 'up' \
      AND coalesce(poll.received_at, state.received_at) < now - 4000000";
 
+/// The latest sample that a healthy host's own row notes.
+const NOTED_SAMPLES: &str = "SELECT history_at FROM ha_state_stored \
+     WHERE observer = 'simulated-00006' AND meter = 'storage_connectivity'";
+
 fn assert_only_changes_are_stored(also_over_udp: bool) {
     let (server, sites) = (Server::start(), [Loopback::new(), Loopback::new()]);
     let site = &sites[0];
@@ -49,11 +53,13 @@ fn assert_only_changes_are_stored(also_over_udp: bool) {
     wait_for_value("hosts without writes", &HOSTS, || {
         site.number(UP_WITHOUT_WRITES)
     });
+    let noted = site.number(NOTED_SAMPLES);
     wait_for_value("a silent host", &1, || {
         site.number("SELECT count(*) FROM ha_host WHERE state = 'silent'")
     });
     assert!(fleet.wait().success());
 
+    assert_eq!(site.number(NOTED_SAMPLES), noted);
     run(&mut simulation("--verify"));
     let losses =
         "SELECT count(*) FROM ha_change WHERE meter = 'storage_connectivity' AND volume = 0";
