@@ -1,6 +1,4 @@
 //! Implements sd_notify(3): readiness, reload and shutdown notices, watchdog pings, and keeping a socket across restarts.
-//!
-//! The `sd-notify` crate (0.5) does not fit, because it sends without a timeout and cannot reach an abstract socket.
 
 use std::io;
 use std::io::IoSlice;
