@@ -406,7 +406,7 @@ mod quick {
     fn simulate_fleet_verify_compares_the_database_with_the_manifest() {
         let site = Loopback::new();
         let config = site.collector_config("");
-        let _collector = site.collector();
+        let collector = site.collector();
         let (manifest, url) = (site.path("told.json"), site.url());
         let simulate = |arguments: &[&str]| {
             let mut command = Command::new(program("compute-ha"));
@@ -431,6 +431,8 @@ mod quick {
                 .then_some(())
                 .ok_or(output_text(&verified))
         });
+        // The last unchanged readings may still wait for a heartbeat, and stopping stores them.
+        assert!(collector.terminate().success());
         let lost =
             "SELECT count(*) FROM ha_present WHERE meter = 'storage_connectivity' AND value = 0";
         assert_eq!(site.number(lost), 3);
