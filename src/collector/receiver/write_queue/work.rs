@@ -50,9 +50,14 @@ impl Batch {
         }
     }
 
-    /// Appends another batch, so that one transaction stores both.
+    /// Adds another batch, so that one transaction stores both. Each host's readings are put in the order of their
+    /// numbers, which their samples' IDs then follow.
     pub(crate) fn merged_with(mut self, other: Batch) -> Self {
+        let may_interleave = !self.messages.is_empty() && !other.messages.is_empty();
         self.messages.extend(other.messages);
+        if may_interleave {
+            self.messages.sort_by(|a, b| position(a).cmp(&position(b)));
+        }
         self.receipts.extend(other.receipts);
         self.since = self.since.min(other.since);
         // Heartbeat numbers grow with time, and completing a heartbeat also covers all earlier ones.
@@ -64,6 +69,11 @@ impl Batch {
     pub(crate) fn count_without_receipt(&self) -> usize {
         self.messages.len().saturating_sub(self.receipts.len())
     }
+}
+
+fn position(message: &Received) -> Option<(&str, u64, u64)> {
+    let identity = message.identity.as_ref()?;
+    Some((&identity.reporter, identity.epoch, identity.seq))
 }
 
 /// Readings whose states are to be stored immediately.
