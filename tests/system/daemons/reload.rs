@@ -1024,7 +1024,10 @@ mod slow {
         /// Allowance for the threads or descriptors of a poll in progress.
         const IN_PROGRESS_ALLOWANCE: usize = 4;
         let site = Loopback::new();
-        let lines = compute("libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1");
+        // Discovery would keep libvirt's thread running after the last source that needs it has gone.
+        let lines = compute(
+            "libvirt_uri = test:///default\nstorage_server_address = 127.0.0.1\nstorage_discovery = false",
+        );
         let node = Node::start(&site, &lines, &heartbeat_source());
         let baseline = resource_usage(&node.process);
         let once = |round: usize| {
