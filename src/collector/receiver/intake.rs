@@ -612,7 +612,7 @@ mod tests {
     fn a_merged_batch_keeps_a_hosts_readings_in_order() {
         let batch = |seqs: [u64; 2]| Batch {
             messages: seqs.map(|seq| Arc::new(message(seq))).into(),
-            ..Batch::empty(ha_support::clock::now())
+            ..Batch::empty(clock::now())
         };
         let merged = batch([2, 4]).merged_with(batch([1, 3]));
         assert_eq!(ids(&merged.messages), ["1", "2", "3", "4"]);
