@@ -178,7 +178,7 @@ fn read_secret(label: &str, path: &Path) -> Result<Secret, String> {
     if let Some(exposure) = contents.exposure {
         return Err(format!("{shown}: {exposure}"));
     }
-    match contents.text.trim_end_matches(['\r', '\n']) {
+    match secret_file::secret_in(&contents.text).as_str() {
         "" => Err(format!("{shown} is empty")),
         password => Ok(Secret::new(password)),
     }

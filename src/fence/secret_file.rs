@@ -30,6 +30,15 @@ pub fn read(path: &Path) -> io::Result<Contents> {
     })
 }
 
+/// Returns the secret in a file's text: all but its blank lines and last line ending. A password keeps its own spaces.
+pub fn secret_in(text: &str) -> String {
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
+    lines.join("\n")
+}
+
 /// Reads a regular file in any encoding.
 pub fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
     // Use `O_NONBLOCK`, because opening a FIFO would otherwise block.
@@ -98,4 +107,18 @@ fn is_trusted_user(uid: Uid) -> bool {
     uid.is_root()
         || uid == Uid::effective()
         || matches!(User::from_name(DECIDER), Ok(Some(user)) if user.uid == uid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blank_lines_around_a_password_are_no_part_of_it() {
+        for text in [" a b ", " a b \n", "\n a b \n\n", "\t\n a b \n  \n"] {
+            assert_eq!(secret_in(text), " a b ", "{text:?}");
+        }
+        assert_eq!(secret_in("a\n \nb\n"), "a\nb");
+        assert_eq!(secret_in(" \n"), "");
+    }
 }

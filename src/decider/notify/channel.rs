@@ -128,8 +128,8 @@ fn read_secret(option: &OptionSpec, path: Option<&Path>) -> Result<Option<Secret
     if let Some(permission_problem) = contents.exposure {
         return Err(unusable(&permission_problem));
     }
-    let line = contents.text.trim_end_matches(['\r', '\n']);
-    if line.is_empty() || line.contains(['\r', '\n']) {
+    let line = secret_file::secret_in(&contents.text);
+    if line.is_empty() || line.contains('\n') {
         return Err(unusable("it must contain exactly one line"));
     }
     Ok(Some(Secret::new(line)))

@@ -244,8 +244,7 @@ fn default_options(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonErr
     }
     if let Some(path) = &args.password_file {
         let text = secret_file::read(path).map_err(read_error_for(path))?.text;
-        let password = text.trim_end_matches(['\r', '\n']).to_owned();
-        defaults.push(("password".to_owned(), password));
+        defaults.push(("password".to_owned(), secret_file::secret_in(&text)));
     }
     Ok(defaults)
 }

@@ -7,6 +7,7 @@ use ha_app::format::print_result;
 use ha_app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
 use ha_config::{Account, Connection, MysqlConnection, SECRET_BYTES_MAX, Scope};
 use ha_db::accounts;
+use ha_fence::secret_file;
 use ha_model::Secret;
 use ha_support::files::{decode_text, read_bounded};
 use serde::Serialize;
@@ -92,9 +93,8 @@ fn read_admin_password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, Daemo
     };
     let bytes =
         read_bounded(path, SECRET_BYTES_MAX).map_err(|error| files::read_error(path, error))?;
-    Ok(Some(Secret::new(
-        decode_text(&bytes).trim_end_matches('\n'),
-    )))
+    let password = secret_file::secret_in(&decode_text(&bytes));
+    Ok(Some(Secret::new(password)))
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {

@@ -45,6 +45,10 @@ fn check_config_reports_invalid_options_without_secrets() {
     let site = Loopback::new();
     let (check, valid) = ("decide --check-config", both_channels(&site));
     assert_run(&site, check, &valid, 0, "notifications to webhook");
+    let padded = format!("\nhttp://{}/{SECRET}\n  \n", site.ip);
+    write_private(&site.path("padded"), padded);
+    let padded = format!("{valid}webhook_url_file = padded");
+    assert_run(&site, check, &padded, 0, "notifications to webhook");
     write_private(&site.path("password"), PASSWORD);
     write_private(&site.path("ftp"), format!("ftp://{}/{SECRET}", site.ip));
     write_private(&site.path("lines"), "s3cret\ns3cret");
