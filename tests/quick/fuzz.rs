@@ -203,3 +203,8 @@ fn mutated_service_replies_are_handled() {
 fn mutated_spool_files_are_handled() {
     check_mutated("spool");
 }
+
+#[test]
+fn mutated_times_queries_and_keys_are_handled() {
+    check_mutated("typed");
+}

@@ -249,7 +249,7 @@ fn import(bytes: &[u8], columns: &[(String, String)]) {
 }
 
 /// Creates a temporary file that only this user can read, with a name that is unique to the thread.
-fn private_file(prefix: &str) -> (PathBuf, std::fs::File) {
+pub(super) fn private_file(prefix: &str) -> (PathBuf, std::fs::File) {
     let name = format!(
         "{prefix}-{}-{:?}",
         std::process::id(),

@@ -19,6 +19,7 @@ mod readings;
 mod replies;
 mod services;
 mod spool;
+mod typed;
 
 /// A fuzz target.
 pub struct Target {
@@ -85,6 +86,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "spool",
         run: spool::spool,
+    },
+    Target {
+        name: "typed",
+        run: typed::typed,
     },
 ];
 
