@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider::journal::{Journal, JournalError, OutageFilter};
-use ha_decider_core::outages::Outage;
+use ha_decider_core::outages::{Outage, OutageState};
 use ha_model::{Name, UtcTime};
 use ha_status::i18n::{Language, tr};
 use ha_status::{Event, EventKind};
@@ -55,15 +55,17 @@ pub(crate) async fn add(
             ));
         }
     }
-    // The guests that one failure has stopped share their host and their start.
-    let mut groups: BTreeMap<(&str, UtcTime), Vec<&Outage>> = BTreeMap::new();
+    // The guests that one failure has stopped share their host and their start. Those that ran again have an event of
+    // their own, which must not claim that for the others.
+    let mut groups: BTreeMap<(&str, UtcTime, bool), Vec<&Outage>> = BTreeMap::new();
     for outage in &outages {
+        let ran_again = outage.state == OutageState::RanAgain;
         groups
-            .entry((&outage.host, outage.started_at))
+            .entry((&outage.host, outage.started_at, ran_again))
             .or_default()
             .push(outage);
     }
-    for ((host, at), group) in groups {
+    for ((host, at, _), group) in groups {
         events.push(outage_event(language, host, at, &group));
     }
     events.sort_by(|a, b| b.at.cmp(&a.at).then(a.kind.cmp(&b.kind)));
