@@ -164,7 +164,7 @@ async fn without_symptoms_of_fences<'a>(
         incidents = journal.open_incidents().await.unwrap_or_default();
         journal.close().await;
     }
-    incidents.retain(|incident| incident.fence.is_some());
+    incidents.retain(|incident| incident.fenced_at.is_some());
     let mut status = Cow::Borrowed(status);
     if !incidents.is_empty() {
         let fenced = incidents.iter().map(|incident| incident.host.as_str());

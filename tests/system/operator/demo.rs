@@ -92,6 +92,26 @@ impl Demo {
     }
 }
 
+#[test]
+fn a_booting_host_fails_no_check_and_its_waiting_guest_is_not_called_running() {
+    let demo = Demo::start(&[]);
+    demo.wait_for_text("/coverage", "ci-runner");
+    demo.press("action=cut-power&host=compute-4", "same-origin");
+    demo.wait_for_text("/hosts/compute-4", "evacuated to compute-");
+    wait_within(STEP_LIMIT, "the opted-out guest to run again", || {
+        let report = demo.output_of("doctor", "json");
+        assert!(!report.contains("host_dead"), "{report}");
+        let events = demo.output_of("events", "json");
+        let is_called_running = events
+            .lines()
+            .any(|line| line.contains("ci-runner") && line.contains("ran again"));
+        let outages = demo.compute_ha("outages --instance ci-runner");
+        let has_run_again = outages["outages"][0]["state"] == "ran_again";
+        assert!(has_run_again || !is_called_running, "{events}");
+        is_called_running.then_some(()).ok_or(events)
+    });
+}
+
 mod quick {
     use super::*;
 
