@@ -43,7 +43,7 @@ fn every_file_gets_a_result_and_any_failure_sets_the_exit_code() {
 
 #[test]
 fn the_manuals_example_prints_the_journal_that_it_shows() {
-    let page = include_str!("../../../../docs/guide/simulator.md").replace("\n   ", "\n");
+    let page = include_str!("../../../../docs/development/simulator.md").replace("\n   ", "\n");
     let blocks: Vec<&str> = page.split("```").skip(1).step_by(2).collect();
     let (command, shown) = blocks[1]
         .strip_prefix("console\n")
