@@ -60,7 +60,7 @@ def main() -> None:
     if problems:
         module.fail_json(problems=problems, msg=(
             "the database's certificate cannot be verified; it must name the server's address, and its CA must be in "
-            "ceilometer_ha_ca_files. To skip the first check, see docs/guide/get-protected.md"))
+            "ceilometer_ha_ca_files. To skip the first check, see docs/guide/install.md"))
     module.exit_json(changed=False)
 
 

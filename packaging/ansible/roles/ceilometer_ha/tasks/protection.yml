@@ -57,7 +57,7 @@
     msg: >-
       Without an account on Nova's broker, a fenced host for which a request may be queued waits for a person.
       {{ 'No host of the broker was reachable, so this run could not check the account.' if ceilometer_ha_brokers
-         else 'Create one as docs/guide/get-protected.md describes, and set ceilometer_ha_nova_transport_urls.' }}
+         else 'Create one as docs/guide/install.md describes, and set ceilometer_ha_nova_transport_urls.' }}
   when: not ceilometer_ha_has_broker | bool and not ceilometer_ha_has_own_broker_file | bool
 
 - name: Fail if one of doctor's checks has failed
