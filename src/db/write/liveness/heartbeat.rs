@@ -140,6 +140,13 @@ impl ListeningCollector {
         self.foreign_heartbeats >= FOREIGN_HEARTBEATS_MAX
     }
 
+    /// Whether the database has lost this process's last heartbeat, in which case it may have lost readings too. This
+    /// happens after a restore or a failover to a lagging replica.
+    fn has_lost_heartbeat(&self, stored_sent_at: Option<i64>) -> bool {
+        self.last_written
+            .is_some_and(|written| stored_sent_at.is_none_or(|stored| stored < written))
+    }
+
     /// Forgets the last written heartbeat, because the database was replaced.
     pub(crate) fn forget_last_heartbeat(&mut self) {
         self.last_written = None;
@@ -326,10 +333,14 @@ impl Transaction {
         } = inputs;
         let sent_at = time_before(now, heartbeat.age);
 
-        // A loss of messages restarts the listening period. A shared name or a rollback counts as such a loss.
-        collector.count_foreign_heartbeat(stored_sent_at);
+        // The stored heartbeat may have been replaced or lost since it was read without the lock.
+        let sent_at_under_lock = self.read_sent_at(&collector.name).await?;
+        collector.count_foreign_heartbeat(sent_at_under_lock);
         let is_name_shared = collector.is_name_shared();
-        let lost_at = if is_name_shared || self.is_rolled_back(collector, stored_sent_at).await? {
+        let is_rolled_back = collector.has_lost_heartbeat(stored_sent_at)
+            || collector.has_lost_heartbeat(sent_at_under_lock);
+        // A loss of messages restarts the listening period. A shared name or a rollback counts as such a loss.
+        let lost_at = if is_name_shared || is_rolled_back {
             Some(now)
         } else {
             heartbeat.lost.map(|age| time_before(now, age))
@@ -447,26 +458,13 @@ impl Transaction {
         self.session.put(&COLLECTORS, vec![row]).await
     }
 
-    /// Whether the database has lost the collector's last heartbeat, in which case it may have lost readings too. This
-    /// happens after a restore or a failover to a lagging replica. The heartbeat is read again here, because it may
-    /// have been lost since `sent_at_before_lock` was read.
-    async fn is_rolled_back(
-        &mut self,
-        collector: &ListeningCollector,
-        sent_at_before_lock: Option<i64>,
-    ) -> Result<bool, StoreError> {
+    /// Reads the send time of the heartbeat that is stored under this name.
+    async fn read_sent_at(&mut self, name: &str) -> Result<Option<i64>, StoreError> {
         let operation = "failed to read the previous collector heartbeat";
         let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
-        let values = values![&collector.name];
+        let values = values![name];
         let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
-        let sent_at_under_lock = rows.first().map(|(_, sent_at)| *sent_at);
-        let Some(last_written) = collector.last_written else {
-            // This process has written no heartbeat that could be lost.
-            return Ok(false);
-        };
-        let lacks_last_heartbeat =
-            |stored: Option<i64>| stored.is_none_or(|sent_at| sent_at < last_written);
-        Ok(lacks_last_heartbeat(sent_at_before_lock) || lacks_last_heartbeat(sent_at_under_lock))
+        Ok(rows.first().map(|(_, sent_at)| *sent_at))
     }
 
     /// Deletes the collectors that own no host and have sent no heartbeat for a day, and their listening periods.

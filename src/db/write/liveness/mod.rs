@@ -4,3 +4,5 @@ pub(crate) mod cross_check;
 mod future_times;
 pub(crate) mod heartbeat;
 mod silence;
+#[cfg(test)]
+mod tests;
