@@ -275,8 +275,15 @@ fn declared_interval_is_capped_at_one_minute() {
         );
         assert_eq!(read(&site, "node-1")["verdict"], verdict);
     }
+    // The collector must have listened for all that time. A plain update would last only until its next heartbeat.
+    for event in ["INSERT", "UPDATE"] {
+        let trigger = format!(
+            "CREATE TRIGGER backdate_{event} AFTER {event} ON ha_collector \
+             BEGIN UPDATE ha_collector SET listened_since = 0; END"
+        );
+        execute(&site, &trigger);
+    }
     site.wait_for_host("node-1", "a reading that is too old", |host| {
-        execute(&site, "UPDATE ha_collector SET listened_since = 0");
         host["storage"]["reason"] == "stale"
     });
 }

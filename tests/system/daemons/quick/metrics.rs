@@ -16,7 +16,7 @@ use crate::support::loopback::{
     Daemon, HOST, Lock, Loopback, goldens, reading, signed, signed_with,
 };
 use crate::support::process::Process;
-use crate::support::{program, run, run_unchecked, wait_for, wait_until};
+use crate::support::{program, run, run_unchecked, wait_for, wait_until, wait_within};
 
 const BOTH: [Daemon; 2] = [Daemon::Agent, Daemon::Collector];
 /// Probes per poll for each of the two gateways.
@@ -366,7 +366,9 @@ fn received_messages_cannot_create_metric_series() {
     for golden in goldens() {
         site.send(&golden.datagram);
     }
-    wait_until("all messages to be processed", || {
+    // Each of them adds a meter and a resource, which takes a busy machine minutes.
+    let limit = Duration::from_secs(240);
+    wait_within(limit, "all messages to be processed", || {
         let scrape = site.scrape(Daemon::Collector);
         let stored = sum(&scrape, "readings_total", "result=\"stored\"");
         let forged = sum(&scrape, "messages_total", "bad_signature");
