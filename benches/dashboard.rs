@@ -1,7 +1,7 @@
 //! Measures the dashboard's resource use and how quickly it displays a storage loss. The fleet has three kinds of
 //! problems: hosts without storage, silent hosts, and host names used by two agents. By default, 10,000 hosts with 50
 //! instances each report every second; an argument overrides the host count. Prints each figure next to its limit.
-//! `SHOT=FILE` saves a browser screenshot; 300 hosts give a picture like docs/dashboard.png.
+//! `SHOT=FILE` saves a browser screenshot.
 
 // A benchmark reads the clock and may panic on the first error.
 #![allow(
