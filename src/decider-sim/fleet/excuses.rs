@@ -2,7 +2,7 @@
 //!
 //! `downtime.rs` limits how long a guest may stay down. Sometimes waiting is right, for example because starting the
 //! guest could give its disk two writers. Each accepted reason is an [`Excuse`], and [`find`] returns the one that
-//! applies. The list is the table "When a guest stays down longer" in `docs/reference/decider-limits.md`.
+//! applies. The list is the section "When a guest stays down longer" in `docs/reference/decider-limits.md`.
 //!
 //! Excuses are derived from the simulated world, the fences and the requests that were sent. The decider's own
 //! explanations, such as an alert or a failed safety check, excuse nothing. Otherwise a faulty decider could excuse
