@@ -10,6 +10,9 @@ use procfs_core::process::MountInfo;
 /// Name prefixes of network block devices.
 const NETWORK_DEVICE_PREFIXES: &[&str] = &["/dev/drbd", "/dev/nbd", "/dev/rbd"];
 
+/// The position of the mount point in a line of mountinfo, counted from 0.
+const MOUNT_POINT_FIELD: usize = 4;
+
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
@@ -30,7 +33,17 @@ pub(crate) struct Mount {
 impl Mount {
     /// Returns the mount that contains `path`. Of several mounts on one mount point, the last hides the others.
     pub(crate) fn of(path: &Path, mountinfo: &str) -> Option<Self> {
-        Mount::containing(path, &Mount::parse_table(mountinfo)).cloned()
+        // Each path probe calls this, and a node with containers has hundreds of mounts, so only the candidates are parsed.
+        let is_above_path = |line: &&str| {
+            let point = line.split(' ').nth(MOUNT_POINT_FIELD);
+            point.is_some_and(|point| path.starts_with(unescaped(point)))
+        };
+        let candidates: Vec<Mount> = mountinfo
+            .lines()
+            .filter(is_above_path)
+            .filter_map(Mount::parse_line)
+            .collect();
+        Mount::containing(path, &candidates).cloned()
     }
 
     /// Parses the whole table. Malformed lines are skipped.
