@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use ha_model::UtcTime;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::iso;
 
@@ -85,7 +85,7 @@ impl TimeAxis {
     }
 
     /// A full-height rectangle over a period, with a tooltip.
-    pub(super) fn period(self, class: &str, period: Period, text: &str) -> Markup {
+    pub(super) fn period(self, class: &str, period: Period, text: &str) -> Html {
         let (from, to) = period;
         let width = (self.x(to) - self.x(from)).max(PERIOD_WIDTH_MIN);
         // A widened period at the right edge moves left, so that it stays within the chart.
@@ -97,7 +97,7 @@ impl TimeAxis {
 
     /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them to
     /// local time, in the format that `data-tick` names.
-    pub(super) fn ticks(self) -> Markup {
+    pub(super) fn ticks(self) -> Html {
         let (label_format, label_bytes) = match self.span {
             Span::Week => ("date", DATE_AND_TIME_BYTES),
             _ => ("time", TIME_BYTES),
@@ -130,7 +130,7 @@ pub(super) fn percent(value: f64) -> String {
 
 /// Renders a native SVG tooltip with the time followed by the text. The page's JavaScript replaces it with a tooltip
 /// that appears without delay.
-pub(super) fn tooltip(at: UtcTime, until: Option<UtcTime>, text: &str) -> Markup {
+pub(super) fn tooltip(at: UtcTime, until: Option<UtcTime>, text: &str) -> Html {
     html! {
         title data-at=(iso(at)) data-until=[until.map(iso)] {
             (at.to_second_text())

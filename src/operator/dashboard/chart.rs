@@ -10,7 +10,7 @@ use ha_model::storage_probe::is_ping;
 use ha_status::i18n::{Language, tr};
 use ha_status::{gateway_status, probes};
 use ha_support::text::{age, printable};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::axis::{Period, TimeAxis, percent, tooltip};
 use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Segment, segments};
@@ -62,7 +62,7 @@ impl Scale {
     }
 
     /// Draws five horizontal grid lines, with their labels on the left.
-    fn ticks(&self) -> Markup {
+    fn ticks(&self) -> Html {
         html! {
             @for value in [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * self.top) {
                 (self.horizontal_line("grid", value))
@@ -71,7 +71,7 @@ impl Scale {
         }
     }
 
-    fn horizontal_line(&self, class: &str, value: f64) -> Markup {
+    fn horizontal_line(&self, class: &str, value: f64) -> Html {
         let y = percent(self.y(value));
         html! { line .(class) x2="100%" y1=(y) y2=(y) {} }
     }
@@ -99,7 +99,7 @@ fn are_adjacent(earlier: &Segment, later: &Segment) -> bool {
 }
 
 impl GatewayCharts<'_> {
-    pub(super) fn render(&self) -> Markup {
+    pub(super) fn render(&self) -> Html {
         let series = self.series;
         let outages = series.down_periods();
         let loss = segments(&series.loss, &outages, self.no_data, self.axis);
@@ -143,7 +143,7 @@ impl GatewayCharts<'_> {
         line: &[Segment],
         scale: &Scale,
         threshold: Option<Threshold>,
-    ) -> Markup {
+    ) -> Html {
         let language = self.language;
         let title = tr!(language, title_key, gateway = printable(self.name));
         let outage_key = if is_ping(self.name) {
@@ -176,7 +176,7 @@ impl GatewayCharts<'_> {
     }
 
     /// Shades the periods without data and the outages.
-    fn render_backgrounds(&self) -> Markup {
+    fn render_backgrounds(&self) -> Html {
         let language = self.language;
         html! {
             @for period in self.no_data { (self.axis.period("nodata", *period, &language.text("legend-no-data"))) }
@@ -190,7 +190,7 @@ impl GatewayCharts<'_> {
     }
 
     /// Draws one line through adjacent segments, with a vertical step between consecutive segments.
-    fn render_line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
+    fn render_line(&self, adjacent: &[Segment], scale: &Scale) -> Html {
         let corner = |at, value| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value));
         let mut corners = Vec::new();
         for segment in adjacent {
@@ -213,7 +213,7 @@ impl GatewayCharts<'_> {
     }
 
     /// A dot for each sample, with a hover area that reaches halfway to its neighbours.
-    fn render_markers(&self, segment: &Segment, scale: &Scale) -> Markup {
+    fn render_markers(&self, segment: &Segment, scale: &Scale) -> Html {
         let points = &segment.points;
         let (from, until) = segment.period;
         let x = |at| self.axis.x(at);

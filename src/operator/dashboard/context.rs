@@ -8,10 +8,10 @@ use axum::extract::FromRequestParts;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
 use ha_status::i18n::Language;
-use maud::Markup;
+use maud::Html;
 
 /// Renders an element above every page, given the URL of the dashboard's root.
-pub(crate) type Banner = fn(Language, &str) -> Markup;
+pub(crate) type Banner = fn(Language, &str) -> Html;
 
 /// The request properties that affect how a page is rendered.
 #[derive(Debug, Clone, Copy)]
@@ -34,9 +34,9 @@ impl Context {
     }
 
     /// Renders the banner, or nothing if the server has none.
-    pub(super) fn banner(self) -> Markup {
+    pub(super) fn banner(self) -> Html {
         let Some(render_banner) = self.banner else {
-            return Markup::default();
+            return Html::default();
         };
         let root_url = self.url("");
         render_banner(self.language, &root_url)

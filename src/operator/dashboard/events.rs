@@ -6,7 +6,7 @@ use ha_model::UtcTime;
 use ha_status::i18n::{Language, tr};
 use ha_status::identity::AmbiguousHost;
 use ha_status::{Event, FleetView};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::context::Context;
@@ -63,7 +63,7 @@ pub(super) fn page(
     snapshot: &FleetSnapshot,
     query: &EventQuery,
     result: &EventsResult,
-) -> Markup {
+) -> Html {
     let heading = match query.host() {
         Some(host) => tr!(cx.language, "events-of-host", host = host),
         None => cx.text("page-events"),
@@ -83,7 +83,7 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some("events"), &cx.text("page-events"), &main)
 }
 
-fn render_query_form(cx: Context, query: &EventQuery) -> Markup {
+fn render_query_form(cx: Context, query: &EventQuery) -> Html {
     let field = |label_key: &str, name: &str, value: &str, placeholder: &str| {
         html! { label { (cx.text(label_key)) " " input name=(name) value=(value) placeholder=(placeholder); } }
     };
@@ -97,7 +97,7 @@ fn render_query_form(cx: Context, query: &EventQuery) -> Markup {
     }
 }
 
-fn render_event_table(cx: Context, events: &[Event]) -> Markup {
+fn render_event_table(cx: Context, events: &[Event]) -> Html {
     let columns = ["column-time", "column-event", "column-hosts"];
     let rows = html! {
         @for event in events {
@@ -112,7 +112,7 @@ fn render_event_table(cx: Context, events: &[Event]) -> Markup {
 }
 
 /// Renders links to an event's first hosts, followed by the number of those left out.
-fn render_host_links(cx: Context, event: &Event) -> Markup {
+fn render_host_links(cx: Context, event: &Event) -> Html {
     let more = event.hosts.len().saturating_sub(LINKS_MAX);
     html! {
         @for host in event.hosts.iter().take(LINKS_MAX) { (host_link(cx, host)) " " }

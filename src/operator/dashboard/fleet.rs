@@ -14,7 +14,7 @@ use ha_status::open_incidents::unexplained;
 use ha_status::{
     FleetView, HostState, HostView, InstanceIndex, ProblemGroup, ProblemKind, problem_groups,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::context::Context;
@@ -61,7 +61,7 @@ pub(super) fn page(
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
     filter: &Filter,
-) -> Markup {
+) -> Html {
     let open_count = open_incidents(failover).len();
     let view = &snapshot.view;
     let problems = snapshot.problems(cx.language);
@@ -149,7 +149,7 @@ fn heading_text(
     tr!(cx.language, key, hosts = &hosts)
 }
 
-fn render_problem_groups(cx: Context, groups: &[ProblemGroup]) -> Markup {
+fn render_problem_groups(cx: Context, groups: &[ProblemGroup]) -> Html {
     html! {
         @if !groups.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
@@ -167,7 +167,7 @@ fn render_problem_groups(cx: Context, groups: &[ProblemGroup]) -> Markup {
 }
 
 /// Renders a problem group's description as a link to the affected host or hosts.
-fn group_link(cx: Context, group: &ProblemGroup) -> Markup {
+fn group_link(cx: Context, group: &ProblemGroup) -> Html {
     let path = match &group.hosts[..] {
         [] => return html! { span { (group.words) } },
         [host] => host_path(host),
@@ -176,7 +176,7 @@ fn group_link(cx: Context, group: &ProblemGroup) -> Markup {
     html! { a href=(cx.url(&path)) { (group.words) } }
 }
 
-fn render_state_counts(cx: Context, hosts: &[HostView]) -> Markup {
+fn render_state_counts(cx: Context, hosts: &[HostView]) -> Html {
     let counts = count_by_state(hosts.iter());
     html! {
         ul .counts aria-label=(cx.text("fleet-by-state")) {
@@ -204,7 +204,7 @@ fn count_by_state<'v>(
 
 /// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
 /// changes.
-fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
+fn render_cluster_map(cx: Context, hosts: &[&HostView]) -> Html {
     let has_tooltips_for_all = hosts.len() <= TOOLTIP_HOSTS_MAX;
     html! {
         section .clusters aria-label=(cx.text("fleet-by-cluster")) {
@@ -230,7 +230,7 @@ fn group_by_cluster<'v>(hosts: &[&'v HostView]) -> Vec<Vec<&'v HostView>> {
 }
 
 /// Renders one cluster's name, its count of hosts by state, and a coloured cell for each host.
-fn render_cluster(cx: Context, members: &[&HostView], has_tooltips_for_all: bool) -> Markup {
+fn render_cluster(cx: Context, members: &[&HostView], has_tooltips_for_all: bool) -> Html {
     let name = members.first().and_then(|host| host.cluster.as_deref());
     html! {
         div {
@@ -267,7 +267,7 @@ fn describe_states(cx: Context, hosts: &[&HostView]) -> String {
     cx.language.list(counts)
 }
 
-fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
+fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Html {
     let clusters = view.hosts.iter().filter_map(|host| host.cluster.as_deref());
     let clusters: BTreeSet<&str> = clusters.collect();
     let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
@@ -291,7 +291,7 @@ pub(super) fn render_dropdown<'o>(
     name: &str,
     options: impl Iterator<Item = (&'o str, String)>,
     chosen: &str,
-) -> Markup {
+) -> Html {
     html! {
         label {
             (cx.text(label_key)) " "
@@ -308,7 +308,7 @@ fn render_host_table(
     snapshot: &FleetSnapshot,
     failover: &FailoverResult,
     shown: &[&HostView],
-) -> Markup {
+) -> Html {
     let view = &snapshot.view;
     let columns = [
         "column-host",

@@ -11,7 +11,7 @@ use ha_status::i18n::tr;
 use ha_status::open_incidents::unexplained;
 use ha_status::{FleetView, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
 use ha_support::text::printable;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::Context;
 use super::failover::{host_badges, incident_of, open_incidents, overview};
@@ -34,7 +34,7 @@ pub(super) fn page(
     current: &FleetView,
     host: &HostView,
     history: &History,
-) -> Markup {
+) -> Html {
     let host_problems: Vec<Problem> = snapshot
         .problems(cx.language)
         .iter()
@@ -68,7 +68,7 @@ pub(super) fn page(
 }
 
 /// Renders the page for an unknown host.
-pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Markup {
+pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Html {
     let title = tr!(cx.language, "host-not-found", host = printable(name));
     let main = html! {
         h1 { (title) }
@@ -78,7 +78,7 @@ pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Mark
 }
 
 /// Renders each problem with its remedy.
-fn render_problems(cx: Context, problems: &[Problem]) -> Markup {
+fn render_problems(cx: Context, problems: &[Problem]) -> Html {
     html! {
         ul .incidents aria-label=(cx.text("page-problems")) {
             @for problem in problems {
@@ -91,7 +91,7 @@ fn render_problems(cx: Context, problems: &[Problem]) -> Markup {
     }
 }
 
-fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Markup {
+fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Html {
     let storage = &host.storage;
     // The value of `storage_connectivity` is 0 if the host has lost its storage.
     let words = match (host.why_unknown(cx.language), storage.value) {
@@ -108,7 +108,7 @@ fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Ma
 }
 
 /// Renders list items for the host's maintenance, announced shutdown and identity.
-fn render_facts(cx: Context, details: &HostDetails) -> Markup {
+fn render_facts(cx: Context, details: &HostDetails) -> Html {
     html! {
         @for notice in details.notices(cx.language) { li .silent { (render_notice(details, &notice)) } }
         @if !details.addresses.is_empty() {
@@ -120,7 +120,7 @@ fn render_facts(cx: Context, details: &HostDetails) -> Markup {
 }
 
 /// Renders a notice. The end of a maintenance becomes a time that the browser shows in its own zone.
-fn render_notice(details: &HostDetails, notice: &str) -> Markup {
+fn render_notice(details: &HostDetails, notice: &str) -> Html {
     if let Some(maintenance) = &details.maintenance
         && let Some((before, after)) = notice.split_once(&layout::format_utc(maintenance.until))
     {
@@ -129,7 +129,7 @@ fn render_notice(details: &HostDetails, notice: &str) -> Markup {
     html! { (notice) }
 }
 
-fn render_gateway_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
+fn render_gateway_table(cx: Context, current: &FleetView, host: &HostView) -> Html {
     let now = current.now;
     let rows = html! {
         @for gateway in &host.gateways {
@@ -187,7 +187,7 @@ fn gateway_class(gateway: &GatewayView) -> &'static str {
 }
 
 /// Renders where the information about the host comes from: its own publishers, and the external probes.
-fn render_source_table(cx: Context, current: &FleetView, host: &HostView) -> Markup {
+fn render_source_table(cx: Context, current: &FleetView, host: &HostView) -> Html {
     let now = current.now;
     let rows = html! {
         @for path in &host.paths {
@@ -230,7 +230,7 @@ fn render_instance_table(
     current: &FleetView,
     host: &HostView,
     incident: Option<&Incident>,
-) -> Markup {
+) -> Html {
     let is_stale = host
         .instances
         .as_ref()
@@ -290,7 +290,7 @@ fn render_instance_warnings(
     cx: Context,
     details: Option<&HostDetails>,
     instance: &PlacedInstanceView,
-) -> Markup {
+) -> Html {
     let is_possibly_affected =
         details.is_some_and(|details| details.impact.possibly_affected.contains(&instance.uuid));
     html! {
@@ -332,7 +332,7 @@ fn instance_state(
 }
 
 /// Renders the host's raw readings.
-fn render_readings(cx: Context, current: &FleetView, states: &[StateRow]) -> Markup {
+fn render_readings(cx: Context, current: &FleetView, states: &[StateRow]) -> Html {
     let now = current.now;
     let rows = html! {
         @for row in states.iter().take(LISTED_MAX) {

@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use ha_model::UtcTime;
 use ha_status::{HostDetails, HostState, HostView};
 use ha_support::text::{age, sanitize, split_commands};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::context::Context;
 use super::snapshot::FleetSnapshot;
@@ -48,8 +48,8 @@ pub(super) fn page(
     snapshot: &FleetSnapshot,
     active_path: Option<&str>,
     title: &str,
-    main: &Markup,
-) -> Markup {
+    main: &Html,
+) -> Html {
     page_at(cx, snapshot.view.now, active_path, title, main)
 }
 
@@ -59,14 +59,14 @@ pub(super) fn page_at(
     now: UtcTime,
     active_path: Option<&str>,
     title: &str,
-    main: &Markup,
-) -> Markup {
+    main: &Html,
+) -> Html {
     let clock = html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (format_utc(now)) } };
     render_document(cx, active_path, title, &clock, main)
 }
 
 /// Renders the error page that is shown instead of any other page while the database cannot be read.
-pub(super) fn no_database(cx: Context, why: &str) -> Markup {
+pub(super) fn no_database(cx: Context, why: &str) -> Html {
     let main = html! {
         h1 { (cx.text("page-no-database")) }
         p .lost { (why) }
@@ -76,7 +76,7 @@ pub(super) fn no_database(cx: Context, why: &str) -> Markup {
 }
 
 /// Renders the page for a request that names no page, or has an invalid parameter.
-pub(super) fn bad_request(cx: Context, why: &str) -> Markup {
+pub(super) fn bad_request(cx: Context, why: &str) -> Html {
     let main = html! {
         h1 { (why) }
         p { a href=(cx.url("")) { (cx.text("host-list-all")) } }
@@ -89,9 +89,9 @@ fn render_document(
     cx: Context,
     active_path: Option<&str>,
     title: &str,
-    clock: &Markup,
-    main: &Markup,
-) -> Markup {
+    clock: &Html,
+    main: &Html,
+) -> Html {
     let asset = |name| cx.url(&format!("{name}?v={:x}", *ASSET_VERSION));
     html! {
         (DOCTYPE)
@@ -139,30 +139,30 @@ pub(super) fn format_utc(at: UtcTime) -> String {
 }
 
 /// Renders a date and time as a `time` element.
-pub(super) fn timestamp(at: UtcTime) -> Markup {
+pub(super) fn timestamp(at: UtcTime) -> Html {
     html! { time datetime=(iso(at)) data-moment { (format_utc(at)) } }
 }
 
 /// Renders when an event began and, if it has, when it ended.
-pub(super) fn period(at: UtcTime, until: Option<UtcTime>) -> Markup {
+pub(super) fn period(at: UtcTime, until: Option<UtcTime>) -> Html {
     html! { (timestamp(at)) @if let Some(until) = until.filter(|until| *until > at) { " – " (timestamp(until)) } }
 }
 
 /// Renders a time of day, without the date.
-pub(super) fn time_of_day(at: UtcTime) -> Markup {
+pub(super) fn time_of_day(at: UtcTime) -> Html {
     let text = at.to_second_text();
     let time = text.split_once(' ').map_or(&*text, |(_, time)| time);
     html! { time datetime=(iso(at)) title=(format_utc(at)) data-time { (time) } }
 }
 
 /// Renders the whole seconds until `end`. The page's JavaScript keeps the countdown running.
-pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Markup {
+pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Html {
     let seconds = end.seconds_since(now).max(0.0).ceil();
     html! { time datetime=(iso(end)) data-countdown { (format!("{seconds} s")) } }
 }
 
 /// Renders a duration, with its start time as a tooltip. The page's JavaScript keeps the duration up to date.
-pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Markup {
+pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Html {
     let Some(seconds) = seconds.filter(|seconds| seconds.is_finite()) else {
         return html! { span .faint { "–" } };
     };
@@ -188,12 +188,12 @@ pub(super) fn class_of(host: &HostView) -> &'static str {
 }
 
 /// Renders a host's state as a badge.
-pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
+pub(super) fn badge(cx: Context, host: &HostView) -> Html {
     html! { span class=(format!("badge {}", class_of(host))) { (state_label(cx, host.state())) } }
 }
 
 /// Renders a badge if the host is in maintenance, and nothing otherwise.
-pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Markup {
+pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Html {
     html! {
         @if let Some(words) = details.and_then(|details| details.maintenance_words(cx.language)) {
             " " span .badge.unknown title=(words) { (cx.text("state-maintenance")) }
@@ -202,7 +202,7 @@ pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> M
 }
 
 /// A link to the page of a host.
-pub(super) fn host_link(cx: Context, host: &str) -> Markup {
+pub(super) fn host_link(cx: Context, host: &str) -> Html {
     html! { a href=(cx.url(&host_path(host))) translate="no" { (host) } }
 }
 
@@ -217,7 +217,7 @@ pub(super) fn url_encode(text: &str) -> String {
 }
 
 /// Renders a table that scrolls horizontally on narrow screens. `columns` are message keys.
-pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup) -> Markup {
+pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Html) -> Html {
     // With an ID, a live update recognizes the table, and so leaves its scrolling alone.
     let id = columns.join("_");
     html! {
@@ -232,7 +232,7 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup)
 }
 
 /// Renders a message, with its commands as code.
-pub(super) fn with_code(message: &str) -> Markup {
+pub(super) fn with_code(message: &str) -> Html {
     html! {
         @for (prose, command) in split_commands(&sanitize(message)) {
             (prose)

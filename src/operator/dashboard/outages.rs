@@ -10,7 +10,7 @@ use ha_status::i18n::tr;
 use ha_status::query::Format;
 use ha_support::log::Chain;
 use ha_support::text::{printable, sanitize};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::api_response::{ApiError, json};
@@ -102,12 +102,12 @@ pub(super) async fn page(
 }
 
 /// Renders a link to all outages of an instance.
-pub(super) fn instance_link(cx: Context, id: &str, name: &str) -> Markup {
+pub(super) fn instance_link(cx: Context, id: &str, name: &str) -> Html {
     let target = cx.url(&format!("outages?since=365d&instance={}", url_encode(id)));
     html! { a href=(target) { (printable(name)) } }
 }
 
-fn render_form(cx: Context, query: &OutageQuery) -> Markup {
+fn render_form(cx: Context, query: &OutageQuery) -> Html {
     let all = cx.text("page-all");
     let fields = [
         ("events-since", "since", &query.since, "30d"),
@@ -130,7 +130,7 @@ fn render_form(cx: Context, query: &OutageQuery) -> Markup {
     }
 }
 
-fn render_report(cx: Context, report: &OutageReport, csv: &str) -> Markup {
+fn render_report(cx: Context, report: &OutageReport, csv: &str) -> Html {
     let total = &report.total;
     let seconds = format!("{:.0}", total.seconds);
     let caption = if report.outages.len() > ROWS_MAX {
@@ -158,7 +158,7 @@ fn render_report(cx: Context, report: &OutageReport, csv: &str) -> Markup {
     }
 }
 
-fn render_row(cx: Context, outage: &OutageView) -> Markup {
+fn render_row(cx: Context, outage: &OutageView) -> Html {
     html! {
         tr {
             th scope="row" translate="no" { (instance_link(cx, &outage.instance, &outage.name)) }

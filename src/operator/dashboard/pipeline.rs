@@ -10,7 +10,7 @@ use ha_status::i18n::tr;
 use ha_status::identity::CLOCK_OFF_SECONDS;
 use ha_status::{CollectorView, HostView, Problem, ProblemKind};
 use ha_support::text::age;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::context::Context;
 use super::layout::{self, host_link, live_duration, table, with_code};
@@ -34,7 +34,7 @@ pub(super) fn page(
     cx: Context,
     snapshot: &FleetSnapshot,
     keys: &BTreeMap<u32, Vec<String>>,
-) -> Markup {
+) -> Html {
     let problems: Vec<&Problem> = snapshot
         .problems(cx.language)
         .iter()
@@ -70,7 +70,7 @@ pub(super) fn page(
     )
 }
 
-fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Html {
     let now = snapshot.view.now;
     let rows = html! {
         @for collector in &snapshot.view.collectors {
@@ -98,7 +98,7 @@ fn render_collector_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
 }
 
 /// Shows that a collector is listening or, if it has a fault, how many hosts are in an unknown state because of it.
-fn render_collector_state(cx: Context, collector: &CollectorView) -> Markup {
+fn render_collector_state(cx: Context, collector: &CollectorView) -> Html {
     html! {
         @if collector.trouble.is_some() {
             span .lost { (tr!(cx.language, "evidence-unknown-hosts", count = collector.unknown_hosts)) }
@@ -109,7 +109,7 @@ fn render_collector_state(cx: Context, collector: &CollectorView) -> Markup {
 }
 
 /// Renders the hosts with clock skew, largest first.
-fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Html {
     let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
     let mut hosts: Vec<&HostView> = snapshot
         .view
@@ -133,7 +133,7 @@ fn render_clock_table(cx: Context, snapshot: &FleetSnapshot) -> Markup {
 }
 
 /// Renders the superseded keys that are still in use. They can be retired once no host uses them.
-fn render_old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
+fn render_old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Html {
     let newest = users.last_key_value().map(|(number, _)| *number);
     let old: Vec<_> = users
         .iter()

@@ -8,7 +8,7 @@
 use ha_model::meters;
 use ha_status::i18n::tr;
 use ha_status::{Event, EventKind, HostView, StorageState};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::axis::{Period, Span, TimeAxis};
 use super::chart::GatewayCharts;
@@ -42,7 +42,7 @@ struct StateBar {
 }
 
 impl History {
-    pub(super) fn render(&self, cx: Context, host: &HostView) -> Markup {
+    pub(super) fn render(&self, cx: Context, host: &HostView) -> Html {
         let no_data = self.periods_without_data();
         html! {
             section .timeline aria-labelledby="history" {
@@ -137,7 +137,7 @@ impl History {
     }
 
     /// Draws a bar in three layers: "ok" over the whole range, then the periods without data, and the failures on top.
-    fn render_state_bar(&self, cx: Context, bar: &StateBar, no_data: &[Period]) -> Markup {
+    fn render_state_bar(&self, cx: Context, bar: &StateBar, no_data: &[Period]) -> Html {
         let axis = self.axis;
         html! {
             span { (cx.text(bar.label_key)) }
@@ -154,7 +154,7 @@ impl History {
     }
 
     /// Renders the state bars with their time axis and legend.
-    fn render_state_bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Markup {
+    fn render_state_bars(&self, cx: Context, host: &HostView, no_data: &[Period]) -> Html {
         html! {
             div .bars {
                 @for bar in self.state_bars(host) { (self.render_state_bar(cx, &bar, no_data)) }
@@ -169,7 +169,7 @@ impl History {
         }
     }
 
-    fn render_charts(&self, cx: Context, no_data: &[Period]) -> Markup {
+    fn render_charts(&self, cx: Context, no_data: &[Period]) -> Html {
         let language = cx.language;
         let axis = self.axis;
         let mut gateways: Vec<_> = self.data.gateways(axis).into_iter().collect();

@@ -11,7 +11,7 @@ use ha_decider::journal::Journal;
 use ha_model::Argument;
 use ha_status::i18n::{Language, tr};
 use ha_support::text::split_commands;
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 
 use super::directory::Switches;
@@ -60,7 +60,7 @@ pub(super) fn routes(cloud: SharedCloud, switches: Switches, journal: Journal) -
 }
 
 /// Renders the banner that explains the simulation and offers the fault buttons. `root` is the dashboard's URL.
-pub(super) fn banner(language: Language, root: &str) -> Markup {
+pub(super) fn banner(language: Language, root: &str) -> Html {
     let state = BANNER.lock();
     let file = Argument(&state.config_file).to_string();
     let introduction = tr!(language, "demo-banner", file = file);

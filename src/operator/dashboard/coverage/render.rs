@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use ha_decider_core::coverage::{Counts, Finding, HostRow, Protection, Reason, Summary, outcomes};
 use ha_status::i18n::tr;
 use ha_support::text::{printable, sanitize};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::filter::{CoverageFilter, Match};
 use crate::coverage_text::{UNCHECKED, describe_headroom};
@@ -31,7 +31,7 @@ pub(super) fn page(
     failover: &Failover,
     report: &Report,
     filter: &CoverageFilter,
-) -> Markup {
+) -> Html {
     let headline = match report.summary() {
         Some(summary) => heading_text(cx, summary),
         None => cx.text("coverage-none"),
@@ -82,7 +82,7 @@ fn protected_share_text(cx: Context, key: &str, counts: Counts) -> String {
 }
 
 /// Renders the errors and findings that apply to the whole report.
-fn render_notices(cx: Context, report: &Report) -> Markup {
+fn render_notices(cx: Context, report: &Report) -> Html {
     let findings: &[Finding] = match report.summary() {
         Some(summary) => &summary.findings,
         None => &[],
@@ -101,7 +101,7 @@ fn render_notices(cx: Context, report: &Report) -> Markup {
     }
 }
 
-fn render_counts(cx: Context, counts: Counts) -> Markup {
+fn render_counts(cx: Context, counts: Counts) -> Html {
     html! {
         ul .counts aria-label=(cx.text("coverage-by-protection")) {
             @for protection in Protection::ALL {
@@ -117,7 +117,7 @@ fn render_counts(cx: Context, counts: Counts) -> Markup {
 
 /// Renders how many instances would be recovered, and how many would wait for an operator: first after each kind of
 /// host failure, and then after the loss of each failure domain, such as a rack.
-fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Markup {
+fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Html {
     let rows = html! {
         @for outcome in outcomes(hosts) {
             tr {
@@ -186,7 +186,7 @@ fn gap_rows(hosts: &[HostRow]) -> BTreeMap<Reason, GapRow<'_>> {
 }
 
 /// Renders one row per reason, so that the table's size does not grow with the cloud.
-fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
+fn render_gaps(cx: Context, hosts: &[HostRow]) -> Html {
     let gaps = gap_rows(hosts);
     let rows = html! {
         @for (reason, gap) in &gaps {
@@ -214,7 +214,7 @@ fn render_gaps(cx: Context, hosts: &[HostRow]) -> Markup {
     html! { @if !gaps.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
 }
 
-fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
+fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Html {
     let protections = Protection::ALL.map(|level| (level.as_str(), protection_label(cx, level)));
     let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason.to_string()));
     html! {
@@ -228,7 +228,7 @@ fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Markup {
     }
 }
 
-fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
+fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Html {
     let mut hosts: Vec<_> = matches.iter().map(|matched| matched.host).collect();
     // The least protected hosts come first: by their own protection, then by the worst that includes their instances.
     // `Protection` is ordered from best to worst.
@@ -266,7 +266,7 @@ fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Markup {
 }
 
 /// Renders the matching instances. Without a filter, lists only instances that have findings of their own.
-fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
+fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Html {
     let is_filtered = *filter != CoverageFilter::default();
     let mut instances = Vec::new();
     for matched in matches {
@@ -319,15 +319,15 @@ fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<
 
 /// Renders a link to the coverage page filtered by one host. It does not link to the host page, because a host without
 /// an agent has no such page.
-fn host_filter_link(host: &str) -> Markup {
+fn host_filter_link(host: &str) -> Html {
     html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
 }
 
-fn render_findings(findings: &[Finding]) -> Markup {
+fn render_findings(findings: &[Finding]) -> Html {
     html! { @for finding in findings { p title=(finding.reason) { (with_code(&finding.message)) } } }
 }
 
-fn protection_badge(cx: Context, protection: Protection) -> Markup {
+fn protection_badge(cx: Context, protection: Protection) -> Html {
     html! { span .badge.(protection_class(protection)) { (protection_label(cx, protection)) } }
 }
 

@@ -14,7 +14,7 @@ use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase, Ver
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_support::text::{printable, sanitize};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::commands;
 use super::details::{AffectedInstance, Details, EVACUABLE, REPORTED};
@@ -42,7 +42,7 @@ const IN_PROGRESS_CLASS: &str = "silent";
 const NEUTRAL_CLASS: &str = "unknown";
 const PROBLEM_CLASS: &str = "lost";
 
-pub(super) fn page(cx: Context, details: &Details) -> Markup {
+pub(super) fn page(cx: Context, details: &Details) -> Html {
     let Details {
         failover, incident, ..
     } = details;
@@ -73,7 +73,7 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
 }
 
 /// Renders the page for an unknown incident ID.
-pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Markup {
+pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Html {
     let title = tr!(cx.language, "incident-not-found", id = printable(id));
     let main = html! {
         h1 { (title) }
@@ -83,7 +83,7 @@ pub(super) fn unknown(cx: Context, failover: &Failover, id: &str) -> Markup {
 }
 
 /// Renders the evidence of the failure, the host, the start time, the grace period and any approval.
-fn render_facts(cx: Context, details: &Details) -> Markup {
+fn render_facts(cx: Context, details: &Details) -> Html {
     let incident = &details.incident;
     let assessment = details
         .assessment
@@ -137,7 +137,7 @@ fn origin_of(incident: &Incident) -> Origin {
 }
 
 /// Renders the steps from the failure to the closure, with the time of each completed step.
-fn render_steps(cx: Context, incident: &Incident) -> Markup {
+fn render_steps(cx: Context, incident: &Incident) -> Html {
     let start_key = match origin_of(incident) {
         Origin::Failure => "step-failed",
         Origin::Drill => "step-drill",
@@ -241,7 +241,7 @@ fn recovered_at(incident: &Incident) -> Option<UtcTime> {
 }
 
 /// Renders the pending operator decisions and their commands.
-fn render_decisions(cx: Context, incident: &Incident) -> Markup {
+fn render_decisions(cx: Context, incident: &Incident) -> Html {
     let commands = commands::pending(incident);
     // `needs` lists the matters for which the decider waits for an operator.
     let heading_key = if incident.needs.is_empty() {
@@ -267,7 +267,7 @@ fn render_decisions(cx: Context, incident: &Incident) -> Markup {
     }
 }
 
-fn render_instance_table(cx: Context, details: &Details) -> Markup {
+fn render_instance_table(cx: Context, details: &Details) -> Html {
     let mut instances: Vec<_> = details.instances.iter().collect();
     // Instances with a problem come first, so that they stay in the table if it is truncated.
     instances.sort_by_key(|instance| Reverse(instance_class(instance) == PROBLEM_CLASS));
@@ -295,7 +295,7 @@ fn render_instance_table(cx: Context, details: &Details) -> Markup {
     html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } } }
 }
 
-fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInstance) -> Markup {
+fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInstance) -> Html {
     html! {
         tr {
             th scope="row" translate="no" title=(printable(&instance.id)) {
@@ -338,7 +338,7 @@ fn instance_class(instance: &AffectedInstance) -> &'static str {
 }
 
 /// Renders the conditions for fencing, as the decider assessed them at the time `at`.
-fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -> Markup {
+fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -> Html {
     let rows = html! {
         @for gate in &assessment.gates {
             tr {
@@ -374,7 +374,7 @@ fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assess
 }
 
 /// Renders the journal's entries. A very long timeline is shown without its middle.
-fn render_timeline(cx: Context, details: &Details) -> Markup {
+fn render_timeline(cx: Context, details: &Details) -> Html {
     let incident = &details.incident;
     let entries = &details.timeline;
     // Keep up to `ENTRIES_MAX` entries from the start and as many from the end, and omit those in between.
@@ -397,12 +397,12 @@ fn render_timeline(cx: Context, details: &Details) -> Markup {
     html! { div #journal { (table(cx, &cx.text("incident-timeline"), &columns, &rows)) } }
 }
 
-fn render_entry(incident: &Incident, entry: &Entry) -> Markup {
+fn render_entry(incident: &Incident, entry: &Entry) -> Html {
     let message = entry_message(incident, entry);
     render_timeline_row(incident, entry.at, entry_class(entry), &message)
 }
 
-fn render_timeline_row(incident: &Incident, at: UtcTime, class: &str, text: &str) -> Markup {
+fn render_timeline_row(incident: &Incident, at: UtcTime, class: &str, text: &str) -> Html {
     html! {
         tr .(class) {
             th scope="row" { (time_of_day(at)) }

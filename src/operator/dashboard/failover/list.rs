@@ -7,7 +7,7 @@
 use ha_decider_core::Incident;
 use ha_status::i18n::tr;
 use ha_support::text::{printable, sanitize};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::details::{IncidentQuery, Listing};
 use super::summary::{badge, cause, decider_status, elapsed, link, situation};
@@ -24,7 +24,7 @@ pub(super) fn page(
     failover: &Failover,
     query: &IncidentQuery,
     listing: &Result<Listing, String>,
-) -> Markup {
+) -> Html {
     // The data sources that the leading decider lacks, such as OpenStack credentials.
     let missing_sources = failover
         .leader_status()
@@ -55,7 +55,7 @@ pub(super) fn page(
     layout::page_at(cx, failover.now, Some("incidents"), &title, &main)
 }
 
-fn render_tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
+fn render_tables(cx: Context, failover: &Failover, listing: &Listing) -> Html {
     let incidents = listing.incidents.iter();
     let (mut open, closed): (Vec<_>, Vec<_>) =
         incidents.partition(|incident| incident.closed.is_none());
@@ -71,7 +71,7 @@ fn render_tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup 
     }
 }
 
-fn render_open_table(cx: Context, failover: &Failover, open: &[&Incident]) -> Markup {
+fn render_open_table(cx: Context, failover: &Failover, open: &[&Incident]) -> Html {
     let rows = html! {
         @for incident in open.iter().take(OPEN_MAX) {
             tr { (render_common_cells(cx, incident)) td .wide { (situation(cx, failover, incident)) } }
@@ -90,7 +90,7 @@ fn render_open_table(cx: Context, failover: &Failover, open: &[&Incident]) -> Ma
     table(cx, &caption, &columns_ending_with("column-progress"), &rows)
 }
 
-fn render_closed_table(cx: Context, closed: &[&Incident], is_truncated: bool) -> Markup {
+fn render_closed_table(cx: Context, closed: &[&Incident], is_truncated: bool) -> Html {
     let rows = html! {
         @for incident in closed {
             tr { (render_common_cells(cx, incident)) td .wide { (describe_outcome(cx, incident)) } }
@@ -118,7 +118,7 @@ fn columns_ending_with(last: &str) -> [&str; 6] {
 }
 
 /// Renders the cells that the tables of open and of closed incidents have in common.
-fn render_common_cells(cx: Context, incident: &Incident) -> Markup {
+fn render_common_cells(cx: Context, incident: &Incident) -> Html {
     html! {
         th scope="row" {
             a href=(link(cx, incident)) { (tr!(cx.language, "incident-number", id = incident.id.to_string())) }

@@ -12,7 +12,7 @@ use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_status::{HostView, Problem};
 use ha_support::text::{age, printable};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::{Failover, FailoverResult};
@@ -29,7 +29,7 @@ pub(in crate::dashboard) fn overview(
     failover: &FailoverResult,
     problems: &[Problem],
     host: Option<&str>,
-) -> Markup {
+) -> Html {
     let failover = match failover {
         Ok(failover) => failover,
         Err(error) => {
@@ -96,7 +96,7 @@ pub(in crate::dashboard) fn host_badges(
     cx: Context,
     failover: &FailoverResult,
     host: &HostView,
-) -> Markup {
+) -> Html {
     let incident = incident_of(failover, &host.host);
     html! {
         @if incident.is_some_and(incident_summary::is_powered_off) {
@@ -109,7 +109,7 @@ pub(in crate::dashboard) fn host_badges(
 }
 
 /// Renders the decider's mode and leader, or the reason why there is no leader.
-pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
+pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Html {
     let Some(leader) = failover.leader() else {
         return render_why_no_leader(cx, failover);
     };
@@ -134,7 +134,7 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
     }
 }
 
-fn render_why_no_leader(cx: Context, failover: &Failover) -> Markup {
+fn render_why_no_leader(cx: Context, failover: &Failover) -> Html {
     if !failover.has_run {
         html! { p .decider.faint { (cx.text("decider-never")) } }
     } else if failover.deciders.is_empty() {
@@ -145,7 +145,7 @@ fn render_why_no_leader(cx: Context, failover: &Failover) -> Markup {
 }
 
 /// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
-fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
+fn render_blockers(cx: Context, status: &DeciderStatus) -> Html {
     let blockers = status
         .blockers
         .iter()
@@ -162,7 +162,7 @@ fn render_blockers(cx: Context, status: &DeciderStatus) -> Markup {
 }
 
 /// Renders the default mode, the clusters that override it, and whether a stop file suspends the decider.
-fn render_modes(cx: Context, status: &DeciderStatus) -> Markup {
+fn render_modes(cx: Context, status: &DeciderStatus) -> Html {
     let meaning = |mode: Mode| label(cx, "mode", mode.as_str());
     html! {
         li { (cx.text("decider-mode")) " " strong { (status.mode) } " " span .faint { (meaning(status.mode)) } }
@@ -183,7 +183,7 @@ fn render_card(
     failover: &Failover,
     incident: &Incident,
     problems: &[Problem],
-) -> Markup {
+) -> Html {
     let symptoms: Vec<_> = problems
         .iter()
         .filter(|problem| problem.symptom_of() == Some(&incident.host))
@@ -274,7 +274,7 @@ impl Tone {
 }
 
 /// Renders an incident's state as a badge.
-pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
+pub(super) fn badge(cx: Context, incident: &Incident) -> Html {
     let class = Tone::of(incident).badge_class();
     html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
 }
@@ -307,7 +307,7 @@ fn checked_add_seconds(at: UtcTime, seconds: u64) -> Option<UtcTime> {
 }
 
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
-pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Html {
     let awaits_fence = incident.phase == Phase::Failed && incident.closed.is_none();
     let has_host_failed = incident.drill.is_none() && !incident.is_alarm();
     if awaits_fence && has_host_failed {
@@ -318,7 +318,7 @@ pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -
 }
 
 /// Describes a failed host that is not fenced yet: the countdown of the grace period, or why no fence has begun.
-fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Html {
     if let Some(at) = incident.returned_at {
         return html! { (tr!(cx.language, "situation-returned", age = elapsed(incident, at))) };
     }
@@ -359,7 +359,7 @@ fn render_countdown(
     assessment: &Assessment,
     grace_seconds: u64,
     end: UtcTime,
-) -> Markup {
+) -> Html {
     let seconds_left = end.seconds_since(now).max(0.0);
     html! {
         (cx.text(countdown_key(assessment))) " " strong { (countdown(now, end)) }
