@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
+use std::time::Instant;
 
 use ha_app::health::Health;
 use ha_app::instance_lock;
@@ -409,6 +410,8 @@ impl Agent {
         let Running {
             tasks, pollsters, ..
         } = running;
+        // A source's polls share a frame only if they are due together, however long their threads take to start.
+        let now = clock::now();
         let mut configured = BTreeSet::new();
         for (source, pollster) in wanted(configuration) {
             let key = (source.name.clone(), pollster.name().to_owned());
@@ -421,7 +424,7 @@ impl Agent {
                 self.update_task(handle, source, pollster, task_config, configuration);
             } else {
                 let handle =
-                    self.start_task(pollsters, source, pollster, task_config, configuration)?;
+                    self.start_task(pollsters, source, pollster, task_config, configuration, now)?;
                 tasks.insert(key.clone(), handle);
             }
             configured.insert(key);
@@ -450,7 +453,7 @@ impl Agent {
         handle.mailbox.change(task_config, new_pollster);
     }
 
-    /// Builds a pollster and starts the thread that runs it.
+    /// Builds a pollster and starts the thread that runs it. Its schedule counts from `now`.
     fn start_task(
         &self,
         pollsters: &mut Workers,
@@ -458,6 +461,7 @@ impl Agent {
         pollster: PollsterEntry<'_>,
         task_config: TaskConfig,
         configuration: &Configuration,
+        now: Instant,
     ) -> Result<TaskHandle, DaemonError> {
         let mailbox = Mailbox::new(&self.common.stop);
         let context = self.task_context(&mailbox, source, configuration);
@@ -466,7 +470,6 @@ impl Agent {
         // The schedule derives an offset from this key, so that different hosts do not all poll at the same moment.
         let jitter_key = (&configuration.settings.host, &source.name);
         let rounds = Rounds::register(&source.name, name);
-        let now = clock::now();
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
