@@ -60,7 +60,7 @@ async fn open_unmigrated(connection: &Secret, error: StoreError) -> Result<Datab
         StoreErrorKind::Lasting => match Database::open(connection).await {
             Ok(database) => database,
             // Wait until the operator or another collector has migrated the database.
-            Err(outdated @ (StoreError::PendingMigration | StoreError::OlderSchema { .. })) => {
+            Err(outdated @ StoreError::OlderSchema { .. }) => {
                 log_outage(&outdated);
                 let is_writable = true;
                 Database::new(connection, is_writable).map_err(failed)?

@@ -12,7 +12,7 @@ use ha_model::Secret;
 use sqlx::AssertSqlSafe;
 
 use super::error::StoreError;
-use super::schema::{self, quiet_layout};
+use super::schema;
 use super::session::{Access, DbSession, DbTarget, values};
 
 /// The tables that only the decider and the operator's commands write.
@@ -44,7 +44,7 @@ pub enum AccountError {
     Store(#[from] StoreError),
 }
 
-/// A table's name and a privilege on it, such as `("ha_round", "INSERT")`. The name [`ALL_TABLES`] stands for the whole
+/// A table's name and a privilege on it, such as `("ha_seen", "INSERT")`. The name [`ALL_TABLES`] stands for the whole
 /// database.
 type Grant = (String, String);
 
@@ -68,14 +68,8 @@ pub async fn set_up(
     for (_, account) in accounts {
         refuse_if_used_elsewhere(&mut server, account).await?;
     }
-    let mut changes = set_up_schema(&mut server, admin, accounts, is_dry_run).await?;
-
-    // The accounts may already have been set up for the migration. A change that occurs twice is reported once.
-    for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
-        if !changes.contains(&change) {
-            changes.push(change);
-        }
-    }
+    let mut changes = set_up_schema(&mut server, admin, is_dry_run).await?;
+    changes.extend(set_up_accounts(&mut server, accounts, is_dry_run).await?);
     server.close().await;
     Ok(changes)
 }
@@ -84,7 +78,6 @@ pub async fn set_up(
 async fn set_up_schema(
     server: &mut DbSession,
     admin: &MysqlConnection,
-    accounts: &[(Account, MysqlConnection)],
     is_dry_run: bool,
 ) -> Result<Vec<String>, AccountError> {
     let database = admin.database.as_str();
@@ -110,11 +103,6 @@ async fn set_up_schema(
     changes.push("create or migrate the tables".to_owned());
     if is_dry_run {
         return Ok(changes);
-    }
-    // A migration may rename three tables. Privileges are granted by table name, and only on tables that exist. Running
-    // collectors need them from the moment of the renaming, so create empty tables under the new names and grant first.
-    if quiet_layout::reserve_names(&target).await? {
-        changes.extend(set_up_accounts(server, accounts, is_dry_run).await?);
     }
     schema::dbsync(&target).await?;
     Ok(changes)
@@ -244,9 +232,7 @@ async fn is_schema_current(target: &DbTarget) -> Result<bool, StoreError> {
     let mut session = target.connect(Access::Read).await?;
     let result = match schema::check(&mut session, target).await {
         Ok(()) => schema::is_migrated(&mut session).await,
-        Err(
-            StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::PendingMigration,
-        ) => Ok(false),
+        Err(StoreError::NoSchema(_) | StoreError::OlderSchema { .. }) => Ok(false),
         Err(error) => Err(error),
     };
     session.close().await;

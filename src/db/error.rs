@@ -52,7 +52,8 @@ pub enum StoreError {
     NoSchema(String),
     /// The schema is older than this build requires.
     #[error(
-        "database schema is at version {found}, this build needs {known}: run ceilometer-collector-ha dbsync"
+        "database schema is at version {found}, this build needs {known}: run ceilometer-collector-ha dbsync, \
+         or with separate accounts compute-ha setup-database"
     )]
     OlderSchema {
         /// The database's schema version.
@@ -60,12 +61,6 @@ pub enum StoreError {
         /// The schema version that this build requires.
         known: i64,
     },
-    /// The database lacks a migration without which this build cannot use it.
-    #[error(
-        "database schema is outdated: run ceilometer-collector-ha dbsync, or with separate accounts \
-         compute-ha setup-database"
-    )]
-    PendingMigration,
     /// The schema is newer than this build supports.
     #[error(
         "database schema is at version {found}, this build supports up to {known}: install the newer package"

@@ -14,6 +14,7 @@ use sqlx::AssertSqlSafe;
 use crate::error::StoreError;
 use crate::plan::quiet::PATH_BLOCK;
 use crate::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
+use crate::schema::quiet_views::JOIN_MARK_PATH;
 use crate::session::{DbSession, FromRow, SqlRow, SqlValue, values};
 
 /// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
@@ -137,10 +138,12 @@ async fn find_candidates(
     session: &mut DbSession,
     now: i64,
 ) -> Result<Option<Candidates>, StoreError> {
-    let text = "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0), mark.believed_for \
-         FROM ha_watermark AS mark \
-         LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
-         WHERE mark.oldest >= ?";
+    let text = AssertSqlSafe(format!(
+        "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0), mark_path.believed_for \
+         FROM ha_watermark AS mark {JOIN_MARK_PATH} \
+         LEFT JOIN ha_listener AS listener ON listener.collector = mark_path.collector AND listener.path = mark_path.path \
+         WHERE mark.oldest >= ?"
+    ));
     let current: Vec<CurrentWatermark> = session
         .fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN])
         .await?;

@@ -66,16 +66,16 @@ meters! {
     IPMI_CHASSIS_POWER = ("hardware.ipmi.chassis.power", Gauge, ""), meter(OwnHost, Regular).state().boolean();
     /// libvirt's state of the domain (`virDomainState`), with its reason in the metadata. Resource:
     /// the instance's UUID.
-    INSTANCE_STATE = ("instance.state", Gauge, ""), meter(OwnInstance, OnChange).state().unshared();
+    INSTANCE_STATE = ("instance.state", Gauge, ""), meter(OwnInstance, OnChange).state().uncached();
     /// The number of instances found by a complete poll. The poll's `instance.state` readings, one per instance, have
     /// the sequence numbers directly before this reading. Resource: the host.
-    INSTANCE_ROUND = ("instance.round", Gauge, "instance"), meter(OwnHost, Sparse).unshared();
+    INSTANCE_ROUND = ("instance.round", Gauge, "instance"), meter(OwnHost, Sparse).uncached();
     /// Always 1, meaning that the instance exists. Resource: the instance's UUID. Ceilometer has the same meter.
-    INSTANCE = ("instance", Gauge, "instance"), meter(Other, Only).unshared();
+    INSTANCE = ("instance", Gauge, "instance"), meter(Other, Only).uncached();
     /// libvirt's state of the domain (`virDomainState`). Resource: the instance's UUID. Ceilometer has the same meter.
-    POWER_STATE = ("power.state", Gauge, ""), meter(Other, Only).unshared();
+    POWER_STATE = ("power.state", Gauge, ""), meter(Other, Only).uncached();
     /// The code of a [`FailReason`](crate::FailReason). Resource: host/pollster.
-    POLLSTER_FAILED = ("pollster.failed", Gauge, ""), meter(OwnHost, Regular).state().unshared();
+    POLLSTER_FAILED = ("pollster.failed", Gauge, ""), meter(OwnHost, Regular).state().uncached();
     /// The fraction of probes lost, 0 to 1. Resource: host/gateway.
     GATEWAY_LOSS_RATIO = ("storage_gateway.loss_ratio", Gauge, "ratio"), meter(OwnHost, Regular);
     /// A temperature sensor, as in Ceilometer. Resource: host-sensor.
@@ -136,9 +136,9 @@ pub struct Properties {
     /// The value differs in every poll, as a round-trip time does. The collector ignores it when it tests whether a
     /// host's datagram only repeats the previous one.
     pub is_volatile: bool,
-    /// The states never share a row of `ha_round`. Such meters are polled rarely and make up most of a fleet's states,
-    /// so the writer looks them up on demand instead of caching them.
-    pub is_unshared: bool,
+    /// The writer looks the states up on demand instead of caching them. Such meters are polled rarely, and make up
+    /// most of a fleet's states.
+    pub is_uncached: bool,
 }
 
 /// The resources of the other meters, by the prefix of their names.
@@ -167,6 +167,18 @@ pub fn is_state(name: &str) -> bool {
     properties(name).is_state
 }
 
+/// Whether a meter's readings make up an *instance poll*: one `instance.state` for each instance, then `instance.round`.
+pub fn is_of_instance_poll(name: &str) -> bool {
+    name == INSTANCE_STATE.name || name == INSTANCE_ROUND.name
+}
+
+/// Whether a collector may record only the arrival of an unchanged reading. A shutdown and a failed poll are compared
+/// with other readings by their sequence numbers, and so are always stored.
+pub fn may_stay_unwritten(name: &str) -> bool {
+    let is_repeated_in_time = properties(name).history != Only;
+    is_repeated_in_time && name != SHUTDOWN.name && name != POLLSTER_FAILED.name
+}
+
 /// Returns the names of the built-in meters that meet a condition, as the items of an SQL list: `'a', 'b'`.
 pub fn sql_list(condition: impl Fn(&Properties) -> bool) -> String {
     let matching = BUILT_IN
@@ -184,7 +196,7 @@ const fn meter(resource: Resource, history: History) -> Properties {
         is_state: false,
         is_boolean: false,
         is_volatile: false,
-        is_unshared: false,
+        is_uncached: false,
     }
 }
 
@@ -204,8 +216,8 @@ impl Properties {
         self
     }
 
-    const fn unshared(mut self) -> Self {
-        self.is_unshared = true;
+    const fn uncached(mut self) -> Self {
+        self.is_uncached = true;
         self
     }
 }

@@ -32,7 +32,7 @@ pub use message::{Datagram, Message, Signing, VERSION, accept, encode, pack, sig
 pub use refusal::Refusal;
 
 pub use self::frame::{
-    Frame, FrameContent, Measurement, RepeatedFrame, frames, is_frame, with_measurements,
+    Frame, FrameContent, Measurement, PollPart, RepeatedFrame, frames, is_frame, with_measurements,
 };
 pub use self::incoming::{receive, receive_body};
 pub use self::origin::Via;

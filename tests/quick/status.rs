@@ -97,7 +97,7 @@ impl TestDatabase {
     /// Replaces the tables' contents with `rows` and reads the fleet back.
     fn view(&mut self, rows: &Rows) -> FleetView {
         let mut texts = vec![
-            "BEGIN; DELETE FROM ha_state_stored; DELETE FROM ha_round; DELETE FROM ha_path_stored; DELETE FROM ha_instance_round; \
+            "BEGIN; DELETE FROM ha_state_stored; DELETE FROM ha_path_stored; DELETE FROM ha_instance_round; \
              DELETE FROM ha_observer_stored; DELETE FROM ha_collector"
                 .to_owned(),
         ];
@@ -123,8 +123,7 @@ fn quoted(text: &str) -> String {
 impl Rows {
     fn texts(&self) -> Vec<String> {
         let mut texts: Vec<String> = self.states.iter().map(StateRow::text).collect();
-        let beats = "INSERT INTO ha_round SELECT observer, 0, epoch, seq, observed_at, received_at, believed_for, \
-             1, paths, '{}' FROM ha_state WHERE meter = 'compute.heartbeat'";
+        let beats = "UPDATE ha_state_stored SET tags = 1 WHERE meter = 'compute.heartbeat'";
         texts.push(beats.to_owned());
         for (observer, path, received_at) in &self.paths {
             let (observer, path) = (quoted(observer), quoted(path));

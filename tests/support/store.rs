@@ -266,7 +266,7 @@ impl Scratch {
         self.change(
             "DELETE FROM sample; DELETE FROM metadata_text; DELETE FROM metadata_int; \
              DELETE FROM metadata_float; DELETE FROM metadata_bool; DELETE FROM resource; \
-             DELETE FROM meter; DELETE FROM ha_state_stored; DELETE FROM ha_round; DELETE FROM ha_change; \
+             DELETE FROM meter; DELETE FROM ha_state_stored; DELETE FROM ha_change; \
              DELETE FROM ha_path_stored; DELETE FROM ha_seen; \
              DELETE FROM ha_seen_message; DELETE FROM ha_observer_stored; DELETE FROM ha_instance_round; \
              DELETE FROM ha_quarantine",

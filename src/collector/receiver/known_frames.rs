@@ -22,7 +22,7 @@ use ha_model::{
     INTERVAL, INTERVAL_SECONDS_MAX, Proof, Received, UtcTime, believed_for, declared_interval,
     meters,
 };
-use ha_wire::{Frame, FrameContent, Measurement, RepeatedFrame, entry};
+use ha_wire::{Frame, FrameContent, Measurement, PollPart, RepeatedFrame, entry};
 
 use crate::receiver::delay::ClockSource;
 
@@ -40,6 +40,9 @@ const KINDS_MAX: usize = 262_144;
 
 /// The minimum time for which a frame kind is remembered after it stops arriving.
 const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// It is also remembered for this many times its longest regular gap, since a bad link loses several frames in a row.
+const KEPT_FOR_GAPS: u32 = 6;
 
 /// Identifies a kind of frame: all frames with the same layout, publisher path and destination address.
 #[derive(Debug, Clone, Copy)]
@@ -64,6 +67,7 @@ pub(super) struct ReadingRole {
 pub(super) struct KnownFrame {
     /// The role of each of the frame's readings, in the frame's order.
     pub(super) roles: Box<[ReadingRole]>,
+    pub(super) poll_part: PollPart,
     /// A hash of the volumes of those readings that report a state.
     states_hash: u64,
     /// The sequence number of the frame's first reading.
@@ -164,6 +168,7 @@ impl KnownFrames {
             path: path.to_owned(),
             proof,
             layout: kind.layout,
+            poll_part: known.poll_part,
             measurements: dated,
         };
         Some(Repeat {
@@ -203,6 +208,7 @@ impl KnownFrames {
     ///
     /// A frame is not a repeat if the previous frame's readings had expired by the time it was produced, because its
     /// states must then be rewritten. That is expensive, so it must not get the priority of a repeat under overload.
+    /// The parts of an instance poll are exempt, because one that is stored alone makes its host's list incomplete.
     pub(super) fn find_repeated(
         &mut self,
         kind: FrameKind,
@@ -212,7 +218,8 @@ impl KnownFrames {
         let first = measurements.first()?;
         let is_newer = first.seq > known.first_seq;
         let seconds_apart = first.observed_at.seconds_since(known.observed_at);
-        let is_previous_valid = seconds_apart <= known.valid_for_seconds;
+        let is_previous_valid =
+            seconds_apart <= known.valid_for_seconds || known.poll_part != PollPart::None;
         let has_same_length = measurements.len() == known.roles.len();
         let may_be_repeat = is_newer && is_previous_valid && has_same_length;
         if !may_be_repeat {
@@ -226,8 +233,9 @@ impl KnownFrames {
     /// Removes the kinds that have stopped arriving. This visits all kinds, so it is done once per [`KEPT_FOR`].
     fn forget_stale_kinds(&mut self, now: Instant) {
         if self.swept_at.is_none_or(|at| now >= at + KEPT_FOR) {
-            self.kinds
-                .retain(|_, known| now < known.last_seen_at + known.gap_max + KEPT_FOR);
+            self.kinds.retain(|_, known| {
+                now < known.last_seen_at + known.gap_max * KEPT_FOR_GAPS + KEPT_FOR
+            });
             self.swept_at = Some(now);
         }
     }
@@ -257,6 +265,7 @@ impl KnownFrame {
         Some(KnownFrame {
             states_hash: hash_states(hasher, &roles, volumes),
             roles,
+            poll_part: PollPart::of(readings),
             first_seq: first.identity.as_ref()?.seq,
             observed_at: first.timestamp?,
             verifier_generation,

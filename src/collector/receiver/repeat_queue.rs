@@ -287,6 +287,7 @@ mod tests {
             path: String::new(),
             proof: Proof::SharedSecret,
             layout: 0,
+            poll_part: ha_wire::PollPart::None,
             measurements: vec![(measurement, time); readings],
         };
         QueuedFrame {

@@ -16,10 +16,8 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::plan::batch::distinct;
-use crate::plan::rounds;
 use crate::plan::seq_set::SeqSet;
 use crate::plan::state::probed_host;
-use crate::schema::conditions::later;
 use crate::session::{OnConflict, SqlTable, table, values};
 use crate::write::deduplication::{RETIRED, decode_seen};
 use crate::write::transaction::Transaction;
@@ -233,7 +231,7 @@ impl Transaction {
         forgotten.paths = self.delete_from("ha_path_stored", host).await?;
         forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
         forgotten.reporters = self.delete_from("ha_observer_stored", host).await?;
-        for table in ["ha_round", "ha_liveness", "ha_maintenance", "ha_host_alias"] {
+        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
             self.delete_from(table, host).await?;
         }
         Ok(forgotten)
@@ -249,20 +247,17 @@ impl Transaction {
         sightings.retain(|(reporter, _)| reporter == host);
 
         let text = format!(
-            "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
-             FROM ha_state AS state LEFT JOIN ha_round AS round \
-             ON round.observer = state.observer AND round.round = state.round \
-             WHERE {}",
+            "SELECT observer, meter, resource_id, received_at FROM ha_state WHERE {}",
             probed_host::meter_condition()
         );
-        let rows: Vec<(String, String, String, i64, Option<i64>)> = self
+        let rows: Vec<(String, String, String, i64)> = self
             .session
             .fetch_all(LOOKUP_OPERATION, AssertSqlSafe(text), vec![])
             .await?;
         let has_agent = self.has_agent(host).await?;
 
         let mut probes = Vec::new();
-        for (reporter, meter, resource_id, state_at, round_at) in rows {
+        for (reporter, meter, resource_id, seen_at) in rows {
             let Some(probed) = probed_host::host_of(&reporter, &meter, &resource_id) else {
                 continue;
             };
@@ -273,8 +268,6 @@ impl Transaction {
             // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore
             // count as activity only if the host has no agent.
             if !has_agent {
-                // An unchanged probe result may have updated only its poll's row in `ha_round`, so take the later time.
-                let seen_at = state_at.max(round_at.unwrap_or(state_at));
                 sightings.push((reporter.clone(), seen_at));
             }
             probes.push(Probe {
@@ -310,17 +303,12 @@ impl Transaction {
     /// This inserts such a row into `ha_change`, from the last heartbeat (`before_until`) to now (`since`). It inserts
     /// nothing unless the heartbeat is overdue.
     async fn record_silent_period(&mut self, host: &str) -> Result<(), StoreError> {
-        let last_seen = later("state.received_at", "heartbeat.received_at");
-        let text = AssertSqlSafe(format!(
-            "INSERT INTO ha_change \
+        let text = "INSERT INTO ha_change \
              (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
-             SELECT ?, state.observer, meter, resource_id, heartbeat.epoch, first_seq + round_place, volume, volume, \
-             {last_seen} FROM ha_state AS state JOIN ha_round AS heartbeat \
-             ON heartbeat.observer = state.observer AND heartbeat.round = state.round \
-             WHERE state.observer = ? AND meter = 'compute.heartbeat' AND heartbeat.round = ? \
-             AND {last_seen} < ? - heartbeat.believed_for"
-        ));
-        let values = values![self.now, host, rounds::HEARTBEAT_ROUND, self.now];
+             SELECT ?, observer, meter, resource_id, epoch, seq, volume, volume, received_at FROM ha_state \
+             WHERE observer = ? AND meter = 'compute.heartbeat' AND resource_id = observer \
+             AND received_at < ? - believed_for";
+        let values = values![self.now, host, self.now];
         self.session
             .run("failed to delete the host's current state", text, values)
             .await?;
@@ -370,12 +358,7 @@ impl Transaction {
             .await?;
         // States of higher epochs would outrank every reading of the new current epoch.
         let states = self.delete_from("ha_state_stored", host).await?;
-        for table in [
-            "ha_path_stored",
-            "ha_round",
-            "ha_instance_round",
-            "ha_observer_stored",
-        ] {
+        for table in ["ha_path_stored", "ha_instance_round", "ha_observer_stored"] {
             self.delete_from(table, host).await?;
         }
         Ok(Resetting::Reset(Reset {

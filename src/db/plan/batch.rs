@@ -29,7 +29,7 @@ use foldhash::HashMap;
 use ha_model::meters;
 
 use super::history::downsampling::{Downsampling, NewestSample};
-use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row, RowRefusal};
+use super::rows::{self, AgentReading, HeldBack, Row, RowRefusal};
 use super::seq_set::{MAX_GAPS, SeqSet};
 use super::value_run::ValueRun;
 
@@ -147,24 +147,10 @@ pub(crate) struct KnownState {
     pub(crate) paths: ReceivePaths,
     /// The state's newest sample in history.
     pub(crate) in_history: Option<NewestSample>,
-    /// The state's position in a shared round, if it belongs to one.
-    pub(crate) round_position: Option<RoundPosition>,
-    /// A hash of the metadata and authentication method in the state's own row; 0 if unknown.
+    /// For an instance, when a complete poll last listed it.
+    pub(crate) confirmed_at: Option<i64>,
+    /// A hash of the metadata and authentication method in the state's row; 0 if unknown.
     pub(crate) tags: u64,
-}
-
-/// A state's position in a shared round. That is a row of `ha_round`, which records the latest poll for a group of
-/// unchanged states so that their own rows need not be rewritten.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RoundPosition {
-    /// The round's number.
-    pub(crate) round: i64,
-    /// The sequence number of the state's reading minus the round's base sequence number.
-    pub(crate) offset: i64,
-    /// The number of polls that the round had counted before the state took its current value.
-    pub(crate) polls_before_value: i64,
-    /// The order of the first reading that had the value now stored in the state's own row.
-    pub(crate) began: ReadingOrder,
 }
 
 impl KnownState {
@@ -189,7 +175,7 @@ impl KnownState {
                 run: ValueRun::starting_with(reading),
                 paths: only_this_path(),
                 in_history: None,
-                round_position: None,
+                confirmed_at: None,
                 tags,
             };
         };
@@ -203,7 +189,7 @@ impl KnownState {
             run: before.run.with_newer_reading(reading),
             paths,
             in_history: before.in_history,
-            round_position: before.round_position,
+            confirmed_at: before.confirmed_at,
             tags,
         }
     }
@@ -312,19 +298,14 @@ enum Role {
 }
 
 impl<'r, 'a> ByState<'r, 'a> {
-    /// Groups a batch's readings by state, skipping those for which `is_done` returns true.
-    pub(crate) fn of(
-        deduplicated: &'r Deduplicated<'a>,
-        is_done: impl Fn(&Row<'_>) -> bool,
-    ) -> Self {
+    /// Groups a batch's readings by state.
+    pub(crate) fn of(deduplicated: &'r Deduplicated<'a>) -> Self {
         let new = deduplicated.new.iter().filter_map(StateReading::of_new);
         let duplicates = deduplicated
             .duplicates
             .iter()
             .filter_map(StateReading::of_duplicate);
-        let candidates = new
-            .chain(duplicates)
-            .filter(|candidate| !is_done(candidate.row));
+        let candidates = new.chain(duplicates);
         let mut by_state = Vec::with_capacity(deduplicated.new.len());
         for (_, mut of_reporter) in grouped(candidates, |candidate| candidate.reading.reporter) {
             // The sort is stable, so each state's readings keep their order.
@@ -359,42 +340,10 @@ const HISTORY_BUDGET: usize = 1000;
 pub(crate) struct HistorySelection {
     /// The indexes of the readings.
     pub(crate) rows: BTreeSet<usize>,
-    /// The budget for the first samples of states.
-    first_samples: Budget,
+    /// The budget for the first samples of states, which cost much more to write.
+    first_samples: usize,
     /// The budget for later samples, which can be deferred.
-    later_samples: Budget,
-}
-
-/// Which of a transaction's two budgets a sample is charged to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SampleKind {
-    /// The first sample of a state, which costs much more to write.
-    First,
-    Later,
-}
-
-impl SampleKind {
-    /// The kind of a state's next sample, given its newest one.
-    pub(crate) fn after(newest: Option<NewestSample>) -> Self {
-        match newest {
-            None => SampleKind::First,
-            Some(_) => SampleKind::Later,
-        }
-    }
-}
-
-/// A number of samples that a transaction may still write.
-#[derive(Debug)]
-struct Budget {
-    left: usize,
-    /// The part that is reserved for complete instance polls.
-    reserved: usize,
-}
-
-impl Budget {
-    fn new(left: usize) -> Self {
-        Budget { left, reserved: 0 }
-    }
+    later_samples: usize,
 }
 
 impl HistorySelection {
@@ -419,29 +368,14 @@ impl HistorySelection {
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
         HistorySelection {
             rows: BTreeSet::new(),
-            first_samples: Budget::new(first_samples_max),
-            later_samples: Budget::new(budget.max(2 * expected_samples)),
+            first_samples: first_samples_max,
+            later_samples: budget.max(2 * expected_samples),
         }
     }
 
     /// The remaining budget for first samples.
     pub(crate) fn first_samples_left(&self) -> usize {
-        self.first_samples.left
-    }
-
-    fn budget_mut(&mut self, kind: SampleKind) -> &mut Budget {
-        match kind {
-            SampleKind::First => &mut self.first_samples,
-            SampleKind::Later => &mut self.later_samples,
-        }
-    }
-
-    /// Reserves `samples` from a budget, even beyond its end. Returns whether any of it was still unreserved.
-    pub(crate) fn reserve(&mut self, kind: SampleKind, samples: usize) -> bool {
-        let budget = self.budget_mut(kind);
-        let has_budget = samples > 0 && budget.reserved < budget.left;
-        budget.reserved += samples;
-        has_budget
+        self.first_samples
     }
 
     /// Adds a reading to history if downsampling selects it. `state` is its state after the reading, and
@@ -466,10 +400,10 @@ impl HistorySelection {
         let is_selected = match state {
             Some(state) => {
                 let mut unlimited = usize::MAX;
-                let budget = if is_deferrable {
-                    &mut self.budget_mut(SampleKind::after(state.in_history)).left
-                } else {
-                    &mut unlimited
+                let budget = match state.in_history {
+                    _ if !is_deferrable => &mut unlimited,
+                    None => &mut self.first_samples,
+                    Some(_) => &mut self.later_samples,
                 };
                 downsampling.select_and_record(meter, reading, &mut state.in_history, budget)
             }

@@ -7,12 +7,10 @@
 
 pub(crate) mod batch;
 pub(crate) mod history;
-pub(crate) mod instance_lists;
 pub(crate) mod liveness;
 pub(crate) mod ownership;
 pub(crate) mod quarantine;
 pub(crate) mod quiet;
-pub(crate) mod rounds;
 pub(crate) mod rows;
 pub(crate) mod seq_set;
 pub(crate) mod state;

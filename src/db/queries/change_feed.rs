@@ -11,11 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use ha_model::{CollectorRow, ReporterRow, UtcTime};
 use sqlx::AssertSqlSafe;
 
-use super::fleet::{self, PATH_TIMEOUT};
+use super::fleet::{self, JOIN_PATH_HEARTBEAT, PATH_TIMEOUT};
 use crate::database::{Database, with_reader};
 use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::plan::rounds::HEARTBEAT_ROUND;
 use crate::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::session::{DbSession, Engine, values};
 
@@ -223,12 +222,12 @@ async fn hosts_expired_between(
 ) -> Result<Vec<String>, StoreError> {
     let from = from.unix_micros();
     let to = to.unix_micros();
-    let expired_polls =
-        "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ?";
+    // The readings of a poll expire together, so one meter of each frequent poll is enough.
+    let expired_polls = "SELECT observer FROM ha_state_stored WHERE received_at + believed_for BETWEEN ? AND ? \
+         AND meter IN ('compute.heartbeat', 'storage_connectivity', 'hypervisor.connectivity', 'host.connectivity')";
     // A path is a publisher URL. The comparison with the shortest timeout rules out most paths cheaply.
     let expired_paths = format!(
-        "SELECT path.observer FROM ha_path_stored AS path LEFT JOIN ha_round AS heartbeat \
-         ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
+        "SELECT path.observer FROM ha_path_stored AS path {JOIN_PATH_HEARTBEAT} \
          WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
     );
     let mut text = format!("{expired_polls} UNION {expired_paths}");
@@ -237,12 +236,12 @@ async fn hosts_expired_between(
 
     // Unchanged readings are not stored. Their arrival is recorded either for many hosts at once in
     // `ha_watermark`, or for one host in `ha_steady`.
-    text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
-         ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ?";
+    text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_watermark_path AS mark_path USING (id) \
+         JOIN ha_steady AS steady ON steady.watermark = mark.id WHERE mark.oldest + mark_path.believed_for BETWEEN ? AND ?";
     values.extend(values![from, to]);
-    text += " UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
-         ON mark.id = steady.watermark WHERE steady.received_at <= ? \
-         AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
+    text += " UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark_path AS mark_path \
+         ON mark_path.id = steady.watermark WHERE steady.received_at <= ? \
+         AND steady.received_at + mark_path.believed_for BETWEEN ? AND ?";
     values.extend(values![to, from, to]);
     let operation = "failed to list hosts with overdue readings";
     session

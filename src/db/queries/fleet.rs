@@ -13,9 +13,9 @@ use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
 use super::name_lists::fetch_for_names;
 use crate::error::StoreError;
 use crate::json;
-use crate::plan::rounds::HEARTBEAT_ROUND;
 use crate::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
-use crate::session::{DbSession, FromRow, SqlRow, intact, values};
+use crate::schema::quiet_views::{LAST_REPEAT_EARLIEST, greatest, max_over_repeats};
+use crate::session::{DbSession, Engine, FromRow, SqlRow, intact, values};
 
 /// How much of the current state is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Flee
         rounds: session
             .fetch_all(
                 "failed to read instance polling rounds",
-                ROUNDS_QUERY,
+                rounds_query(session.engine()),
                 vec![],
             )
             .await?,
@@ -135,7 +135,7 @@ async fn read_reporters(
     now: UtcTime,
     names: &[String],
 ) -> Result<Fleet, StoreError> {
-    let [paths, rounds, reporters, states] = queries_for_reporters();
+    let [paths, rounds, reporters, states] = queries_for_reporters(session.engine());
     let operation = "failed to read current host states";
     let mut fleet = Fleet {
         now,
@@ -152,13 +152,16 @@ async fn read_reporters(
 
 /// The queries for the paths, rounds, agent records and states of a list of reporters. [`fetch_for_names`] fills in the
 /// names where a query has `IN (*)`.
-fn queries_for_reporters() -> [String; 4] {
+fn queries_for_reporters(engine: Engine) -> [String; 4] {
     let unshown = unshown_meters();
     let condition = format!("observer IN (*) AND meter NOT IN ({unshown})");
     let states = states_query_where(DETAIL_COLUMNS, &condition);
     [
         format!("{} WHERE path.observer IN (*)", paths_query().as_str()),
-        format!("{ROUNDS_QUERY} WHERE round.observer IN (*)"),
+        format!(
+            "{} WHERE round.observer IN (*)",
+            rounds_query(engine).as_str()
+        ),
         format!("{} WHERE agent.observer IN (*)", reporters_query().as_str()),
         states.as_str().to_owned(),
     ]
@@ -280,9 +283,12 @@ fn read_place(row: &mut SqlRow<'_>, subject: &str) -> Result<Option<Place>, Stor
 }
 
 /// The SQL expression for how long a path stays fresh after its last delivery, in microseconds. That is the timeout of
-/// the host's heartbeat, or 90 s for a host without one. The query must join the heartbeat's `ha_round` row under the
-/// alias `heartbeat`.
+/// the host's heartbeat, or 90 s for a host without one. The query must include [`JOIN_PATH_HEARTBEAT`].
 pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
+
+/// Joins the heartbeat of the host in the row `path`.
+pub(super) const JOIN_PATH_HEARTBEAT: &str = "LEFT JOIN ha_state_stored AS heartbeat ON heartbeat.observer = path.observer \
+     AND heartbeat.meter = 'compute.heartbeat' AND heartbeat.resource_id = path.observer";
 
 /// The query for each path's age and freshness. A path is fresh if it delivered a reading within the timeout of the
 /// reporter's heartbeat. For a reporter without a heartbeat, the default timeout of a reading applies.
@@ -290,8 +296,7 @@ fn paths_query() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
          BETWEEN clock.now - {PATH_TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} \
-         FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS heartbeat \
-         ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND}"
+         FROM ha_clock AS clock CROSS JOIN ha_path AS path {JOIN_PATH_HEARTBEAT}"
     ))
     .into_sql_str()
 }
@@ -309,8 +314,15 @@ impl FromRow for PathRow {
 
 /// The query for the retained instance polls: how many instances each listed, how many of their readings are missing,
 /// and its age in seconds.
-const ROUNDS_QUERY: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
-     (clock.now - round.received_at) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round";
+fn rounds_query(engine: Engine) -> SqlStr {
+    let last_repeat_at = max_over_repeats(engine, LAST_REPEAT_EARLIEST, "round");
+    let received_at = greatest(engine, "round.received_at", &last_repeat_at);
+    AssertSqlSafe(format!(
+        "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
+         (clock.now - {received_at}) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round"
+    ))
+    .into_sql_str()
+}
 
 impl FromRow for RoundRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
@@ -444,7 +456,7 @@ mod tests {
         let mut conn = sqlx::SqliteConnection::connect(&file).await.unwrap();
         let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
         let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
-        let [path, round, who, state] = queries_for_reporters()
+        let [path, round, who, state] = queries_for_reporters(Engine::Sqlite)
             .map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
         for (text, first) in [
             (path, "SEARCH route USING PRIMARY KEY (observer=?)"),
@@ -459,7 +471,7 @@ mod tests {
             ),
             (reporters_query(), "SCAN agent"),
             (paths_query(), "SCAN route"),
-            (ROUNDS_QUERY.into_sql_str(), "SCAN round"),
+            (rounds_query(Engine::Sqlite), "SCAN round"),
         ] {
             let text = format!("EXPLAIN QUERY PLAN {}", text.as_str());
             let rows = sqlx::query(AssertSqlSafe(text))

@@ -1,7 +1,7 @@
 //! Defines the SQL conditions on hosts and collectors that the views and queries share.
 //!
 //! They use the aliases `clock` for `ha_clock`, `agent` for `ha_observer`, `heartbeat` for the heartbeat's row in
-//! `ha_round`, `liveness` for `ha_liveness` and `collector` for `ha_collector`.
+//! `ha_state_stored`, `liveness` for `ha_liveness` and `collector` for `ha_collector`.
 //!
 //! A host is *overdue* if none of its readings has arrived within its timeout. That alone may be the collector's fault.
 //! A *proof of silence* in `ha_liveness` says that a collector was listening for that long and still received nothing;
@@ -24,10 +24,11 @@ pub const CONFLICT_MICROS: i64 = 60_000_000;
 /// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
 pub const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;
 
-/// Joins a host's heartbeat (round 0) and its `ha_liveness` row, in which the collectors record silence.
+/// Joins the heartbeat of a host's current epoch, and its `ha_liveness` row, in which the collectors record silence. Only
+/// the rows that were migrated from release 0.1 have no `tags`.
 pub const JOINS: &str =
-    "LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
-        AND heartbeat.epoch = agent.epoch
+    "LEFT JOIN ha_state_stored AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.meter = 'compute.heartbeat'
+        AND heartbeat.resource_id = agent.observer AND heartbeat.epoch = agent.epoch AND heartbeat.tags IS NOT NULL
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
 
 /// Joins the host's collector, and that collector's own row in `ha_listener`, which has an empty path. The `listener`
@@ -114,6 +115,6 @@ pub(super) fn has_unusable_messages() -> String {
 }
 
 /// The later of two times, or the second if the first is null.
-pub(crate) fn later(first: &str, second: &str) -> String {
+pub(super) fn later(first: &str, second: &str) -> String {
     format!("CASE WHEN {first} > {second} THEN {first} ELSE {second} END")
 }

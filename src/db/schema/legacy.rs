@@ -10,7 +10,7 @@
 use ha_model::{INTERVAL, Value, believed_for, declared_interval};
 
 use super::migrations;
-use super::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION, TAKEN_OVER, columns, run_ddl};
+use super::versions::{BASELINE_VERSION, Installed, SCHEMA_LOG, TAKEN_OVER, columns, run_ddl};
 use crate::error::StoreError;
 use crate::json;
 use crate::plan::rows::MAX_TEXT;
@@ -59,9 +59,7 @@ pub(super) async fn migrate(
     copy_rows(session).await?;
     clean_up(session).await?;
     migrations::apply_pending(session).await?;
-    Ok(format!(
-        "migrated the database of release 0.1 to schema version {SCHEMA_VERSION}"
-    ))
+    Ok("migrated the database of release 0.1".to_owned())
 }
 
 /// Whether [`clean_up`] has work to do in a migrated database.
@@ -130,7 +128,9 @@ async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
     let origin = "migrated from release 0.1 with its history";
     SCHEMA_LOG.record(session, TAKEN_OVER, origin).await?;
     let baseline = migrations::BASELINE.description;
-    SCHEMA_LOG.record(session, SCHEMA_VERSION, baseline).await?;
+    SCHEMA_LOG
+        .record(session, BASELINE_VERSION, baseline)
+        .await?;
     if needs_transaction {
         session.run_all(OPERATION, "COMMIT").await?;
     }

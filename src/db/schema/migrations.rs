@@ -1,7 +1,7 @@
 //! Lists and applies the migrations of the `ha_*` tables and views.
 
 use super::versions::{Installed, MIGRATION_LOG, run_ddl};
-use super::{quiet_layout, view};
+use super::{narrow_rows, quiet_layout, view};
 use crate::error::StoreError;
 use crate::session::{DbSession, Engine};
 
@@ -19,8 +19,8 @@ pub(super) const BASELINE: Migration = Migration {
     mysql: include_str!("../sql/ha_mysql.sql"),
 };
 
-/// The migrations since the baseline, numbered from 1. Each must be repeatable and must leave the previous release's
-/// programs working. The views are replaced after the last migration, so an entry with empty SQL is enough to install a
+/// The migrations since the baseline, numbered from 1. Each must be repeatable. One that the previous release's programs
+/// cannot work with also needs a new `SCHEMA_VERSION`. The views are replaced after the last migration, so an entry with empty SQL is enough to install a
 /// changed view.
 const MIGRATIONS: &[Migration] = &[
     Migration {
@@ -68,6 +68,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../sql/009_outages.sql"),
         mysql: include_str!("../sql/009_outages.sql"),
     },
+    Migration {
+        description: "drop ha_round, and add ha_watermark_path",
+        sqlite: include_str!("../sql/010_narrow_rows_sqlite.sql"),
+        mysql: include_str!("../sql/010_narrow_rows_mysql.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -84,11 +89,6 @@ pub(super) async fn pending(
             .await?;
     }
     let numbered = (1..).zip(MIGRATIONS);
-    let is_known = numbered.clone().any(|(number, _)| number == applied);
-    // The log cannot be trusted about the layout; see `quiet_layout`.
-    if is_known && !quiet_layout::is_complete(installed) {
-        applied = applied.min(quiet_layout::MIGRATION - 1);
-    }
     Ok(numbered.filter(|(number, _)| *number > applied).collect())
 }
 
@@ -96,15 +96,18 @@ pub(super) async fn pending(
 pub(super) async fn apply_pending(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let installed = Installed::read(session).await?;
     let pending = pending(session, &installed).await?;
-    let Some(&(first_pending, _)) = pending.first() else {
+    if pending.is_empty() {
         return Ok(Vec::new());
-    };
+    }
     MIGRATION_LOG.create(session).await?;
-    // The log may already list a migration that is being repeated.
-    MIGRATION_LOG.delete_from(session, first_pending).await?;
     let engine = session.engine();
     for (number, migration) in &pending {
-        if *number == quiet_layout::MIGRATION && quiet_layout::is_renamed(&installed) {
+        let is_done = match *number {
+            quiet_layout::MIGRATION => quiet_layout::is_renamed(&installed),
+            narrow_rows::MIGRATION => narrow_rows::is_copied(&installed),
+            _ => false,
+        };
+        if is_done {
             continue;
         }
         let text = engine.choose(migration.sqlite, migration.mysql);
@@ -114,6 +117,7 @@ pub(super) async fn apply_pending(session: &mut DbSession) -> Result<Vec<String>
     if !quiet_layout::is_complete(&installed) {
         quiet_layout::finish(session).await?;
     }
+    narrow_rows::finish(session).await?;
     let mut done = Vec::new();
     for (number, Migration { description, .. }) in pending {
         MIGRATION_LOG.record(session, number, description).await?;
@@ -200,6 +204,7 @@ mod tests {
             "240d32470e80bd93",
             "319754ad1cacf79d",
             "16e2e62266b9405b",
+            "ce8dcd85663cdea7",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -218,6 +223,7 @@ mod tests {
             "8d4e620ccd154c9d",
             "b70c8e43a09cb50d",
             "b70c8e43a09cb50d",
+            "37417941f0735a44",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));

@@ -1,8 +1,8 @@
 //! Creates, checks and migrates the database schema.
 //!
 //! Two tables record its state. `ha_schema` holds the compatibility version, which every program
-//! must match exactly. `ha_migration` lists the migrations, which the previous release's programs tolerate, so
-//! controllers can be upgraded one at a time.
+//! must match exactly. `ha_migration` lists the migrations. Programs tolerate a missing or an unknown one unless it
+//! has raised that version.
 //!
 //! MySQL cannot roll back DDL. Every step is therefore repeatable and is recorded only after it
 //! has finished, and the next run completes an interrupted one.
@@ -13,7 +13,8 @@ pub mod host_view;
 mod info;
 mod legacy;
 mod migrations;
-pub(crate) mod quiet_layout;
+mod narrow_rows;
+mod quiet_layout;
 pub(crate) mod quiet_views;
 mod versions;
 pub mod view;
@@ -21,11 +22,11 @@ pub mod view;
 use self::ceilometer::MIGRATE_VERSION;
 pub use self::info::DatabaseInfo;
 pub(crate) use self::info::{info, is_taken_over, sample_ids};
-use self::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION};
+use self::versions::{BASELINE_VERSION, Installed, SCHEMA_LOG, SCHEMA_VERSION};
 use super::error::StoreError;
 use super::session::{Access, DbSession, DbTarget};
 
-/// Refuses a database that this build cannot use. Pending migrations after that of the quiet layout are tolerated.
+/// Refuses a database that this build cannot use.
 pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<(), StoreError> {
     let known = SCHEMA_VERSION;
     // `Installed::read` itself refuses a newer version.
@@ -33,7 +34,6 @@ pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<
     match installed.version {
         None => Err(StoreError::NoSchema(target.shown())),
         Some(found) if found < known => Err(StoreError::OlderSchema { found, known }),
-        Some(_) if !quiet_layout::is_complete(&installed) => Err(StoreError::PendingMigration),
         Some(_) => Ok(()),
     }
 }
@@ -102,13 +102,13 @@ pub(super) async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError
     }
 }
 
-/// Brings a database to the current schema, from one of three starting points: the current compatibility version, the
+/// Brings a database to the current schema, from one of three starting points: the baseline or any later schema, the
 /// schema of release 0.1, or no `ha_*` tables at all. Returns one line per action taken.
 async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     let installed = Installed::read(session).await?;
     let mut actions = Vec::new();
     actions.extend(ceilometer::create_or_adopt(session, &installed).await?);
-    if installed.version == Some(SCHEMA_VERSION) {
+    if installed.version >= Some(BASELINE_VERSION) {
         actions.extend(migrations::apply_pending(session).await?);
         if legacy::has_leftovers(&installed) {
             legacy::clean_up(session).await?;
@@ -118,8 +118,13 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
         actions.push(legacy::migrate(session, &installed, version).await?);
     } else {
         migrations::create_baseline(session).await?;
-        migrations::apply_pending(session).await?;
         let what = migrations::BASELINE.description;
+        SCHEMA_LOG.record(session, BASELINE_VERSION, what).await?;
+        migrations::apply_pending(session).await?;
+    }
+    // The version is recorded last, because no program of this build uses the database before that.
+    if installed.version != Some(SCHEMA_VERSION) {
+        let what = "narrow rows, without ha_round";
         SCHEMA_LOG.record(session, SCHEMA_VERSION, what).await?;
         actions.push(format!("brought ha tables to version {SCHEMA_VERSION}"));
     }

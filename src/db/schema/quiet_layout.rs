@@ -4,11 +4,11 @@
 //! from the tables, not from `ha_migration`.
 //!
 //! On MySQL the migration leaves empty tables with the suffix `_spare`. They are dropped only once all views read the
-//! watermarks, and until then no unchanged reading may be skipped.
+//! watermarks.
 
 use super::versions::{Installed, run_ddl};
 use crate::error::StoreError;
-use crate::session::{Access, DbSession, DbTarget};
+use crate::session::DbSession;
 
 /// The migration's number.
 pub(super) const MIGRATION: i64 = 6;
@@ -18,7 +18,7 @@ pub(super) fn is_renamed(installed: &Installed) -> bool {
     installed.has_view("ha_state")
 }
 
-/// Whether the tables are renamed and [`finish`] has run. Only then can this build use the database.
+/// Whether the tables are renamed and [`finish`] has run.
 pub(super) fn is_complete(installed: &Installed) -> bool {
     is_renamed(installed) && !installed.has_table("ha_state_spare")
 }
@@ -30,24 +30,4 @@ pub(super) async fn finish(session: &mut DbSession) -> Result<(), StoreError> {
         DROP TABLE IF EXISTS ha_observer_spare;
         DROP TABLE IF EXISTS ha_state_spare";
     run_ddl(session, "failed to drop the placeholder tables", text).await
-}
-
-/// Creates empty tables under the new names on MySQL, so that privileges on them can be granted before the migration.
-/// Returns false, and does nothing, unless running collectors could need those privileges.
-pub(crate) async fn reserve_names(target: &DbTarget) -> Result<bool, StoreError> {
-    let mut session = target.connect(Access::Migrate).await?;
-    session.begin_write("failed to lock the schema").await?;
-    let installed = Installed::read(&mut session).await?;
-    // A collector that can follow the renaming has created `ha_steady`.
-    let is_needed = installed.has_table("ha_steady") && installed.has_table("ha_state");
-    if is_needed {
-        let text = "CREATE TABLE IF NOT EXISTS ha_state_stored LIKE ha_state;
-            CREATE TABLE IF NOT EXISTS ha_observer_stored LIKE ha_observer;
-            CREATE TABLE IF NOT EXISTS ha_path_stored LIKE ha_path";
-        let operation = "failed to create the placeholder tables";
-        run_ddl(&mut session, operation, text).await?;
-    }
-    session.commit("failed to unlock the schema").await?;
-    session.close().await;
-    Ok(is_needed)
 }

@@ -24,15 +24,9 @@ pub(crate) const LAST_REPEAT_LATEST: &str = "coalesce(steady.received_at, mark.n
 pub(crate) const REPEAT_COUNT: &str =
     "steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END";
 
-/// Joins a state, under the alias `state`, to its row in `ha_round` if that is newer than the state's own row. Such a
-/// row records the latest poll of several states. A state's sequence number in it is `first_seq + round_place`.
-pub(crate) const JOIN_SHARED_ROUND: &str =
-    "LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
-        AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq)";
-/// The epoch and sequence number of the stored reading of such a state.
-pub(crate) const STORED_EPOCH: &str = "coalesce(shared_round.epoch, state.epoch)";
-pub(crate) const STORED_SEQ: &str =
-    "coalesce(shared_round.first_seq + state.round_place, state.seq)";
+/// Joins a watermark, under the alias `mark`, to its collector, path and timeout.
+pub(crate) const JOIN_MARK_PATH: &str =
+    "JOIN ha_watermark_path AS mark_path ON mark_path.id = mark.id";
 
 /// Joins `ha_steady` to its watermarks. The order is fixed, since the planner would start from the smaller table.
 pub(crate) fn registration_rows(engine: Engine) -> String {
@@ -40,17 +34,17 @@ pub(crate) fn registration_rows(engine: Engine) -> String {
     format!("ha_steady AS steady {join} ha_watermark AS mark ON mark.id = steady.watermark")
 }
 
-/// A subquery for the maximum of the SQL expression `value` over the registrations of a state's stored reading, or 0 if
-/// it has none.
+/// A subquery for the maximum of the SQL expression `value` over the registrations of the reading in the row `alias`, or 0
+/// if it has none.
 ///
 /// Several collectors and paths can each have a registration for the reading. A registration has a row for each block
 /// of [`BLOCK_READINGS`] sequence numbers that it touches, so the rows for one reading can be found by key.
-pub(super) fn max_over_state_repeats(engine: Engine, value: &str) -> String {
+pub(crate) fn max_over_repeats(engine: Engine, value: &str, alias: &str) -> String {
     let divide = engine.choose("/", "DIV");
     let condition = format!(
-        "steady.observer = state.observer AND steady.epoch = {STORED_EPOCH}
-                AND steady.block = {STORED_SEQ} {divide} {BLOCK_READINGS}
-                AND {STORED_SEQ} BETWEEN steady.first_seq AND steady.last_seq"
+        "steady.observer = {alias}.observer AND steady.epoch = {alias}.epoch
+                AND steady.block = {alias}.seq {divide} {BLOCK_READINGS}
+                AND {alias}.seq BETWEEN steady.first_seq AND steady.last_seq"
     );
     max_over_registrations(engine, value, &condition)
 }
@@ -89,7 +83,7 @@ fn max_over_registrations(engine: Engine, value: &str, condition: &str) -> Strin
 }
 
 /// The greater of two numbers. Each is evaluated once.
-pub(super) fn greatest(engine: Engine, first: &str, second: &str) -> String {
+pub(crate) fn greatest(engine: Engine, first: &str, second: &str) -> String {
     format!("{}({first}, {second})", engine.choose("max", "GREATEST"))
 }
 
@@ -104,18 +98,17 @@ pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
 
 /// Each state, with the later of its stored arrival and its last repeat.
 fn state_query(engine: Engine) -> String {
-    let stored_at = "coalesce(shared_round.received_at, state.received_at)";
-    let last_repeat_at = max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
-    let received_at = greatest(engine, stored_at, &last_repeat_at);
+    let last_repeat_at = max_over_repeats(engine, LAST_REPEAT_EARLIEST, "state");
+    let received_at = greatest(engine, "state.received_at", &last_repeat_at);
     // A repeat's own timestamp is not stored. `observed_at` is therefore moved forward by as much as the arrival time.
     format!(
         "SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
     state.since_epoch, state.since_seq, state.rounds,
-    coalesce(shared_round.observed_at, state.observed_at) + {received_at} - {stored_at} AS observed_at,
+    state.observed_at + {received_at} - state.received_at AS observed_at,
     {received_at} AS received_at,
-    state.believed_for, state.confirmed_at, state.history_at, state.history_volume, state.round, state.round_place,
-    state.round_before, state.tags, state.quality, state.cluster, state.metadata, state.paths
-FROM ha_state_stored AS state {JOIN_SHARED_ROUND}"
+    state.believed_for, state.confirmed_at, state.history_at, state.history_volume,
+    state.tags, state.quality, state.cluster, state.metadata, state.paths
+FROM ha_state_stored AS state"
     )
 }
 
@@ -134,7 +127,8 @@ FROM ha_observer_stored AS agent"
 
 /// Each path (publisher URL) of a host, with the later of its stored arrival and the last repeat on that path.
 fn path_query(engine: Engine) -> String {
-    let is_same_path = " AND mark.path = route.path";
+    let is_same_path =
+        " AND (SELECT path FROM ha_watermark_path WHERE id = steady.watermark) = route.path";
     let last_repeat_at = max_over_paths_where(engine, LAST_REPEAT_EARLIEST, "route", is_same_path);
     let received_at = greatest(engine, "route.received_at", &last_repeat_at);
     format!(

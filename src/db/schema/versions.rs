@@ -9,9 +9,11 @@ use super::view;
 use crate::error::StoreError;
 use crate::session::{DbSession, values};
 
-/// The compatibility version. Raising it locks out all older programs. The next value is 4, because release 0.1 would
-/// mistake 2 and 3 for its own versions.
-pub(super) const SCHEMA_VERSION: i64 = 1;
+/// The compatibility version. Raising it locks out all older programs.
+pub(super) const SCHEMA_VERSION: i64 = 4;
+
+/// The compatibility version of releases 0.2 to 0.7. Release 0.1 would mistake 2 and 3 for its own versions.
+pub(super) const BASELINE_VERSION: i64 = 1;
 
 /// The compatibility version that stands for any schema of release 0.1.
 const RELEASE_0_1_VERSION: i64 = 0;
@@ -33,7 +35,7 @@ const LEGACY_ROWS: [(i64, &str); 3] = [
 
 /// Compatibility versions.
 pub(super) const SCHEMA_LOG: VersionLog = VersionLog("ha_schema");
-/// Additive migrations.
+/// Migrations.
 pub(super) const MIGRATION_LOG: VersionLog = VersionLog("ha_migration");
 
 /// The schema found in a database.
@@ -112,17 +114,6 @@ impl VersionLog {
             self.0
         );
         run_ddl(session, "failed to create the schema version table", &text).await
-    }
-
-    /// Deletes the rows of this version and all later ones.
-    pub(super) async fn delete_from(
-        &self,
-        session: &mut DbSession,
-        version: i64,
-    ) -> Result<(), StoreError> {
-        let text = format!("DELETE FROM {} WHERE version >= {version}", self.0);
-        let operation = "failed to record the schema version";
-        session.run_all(operation, &text).await
     }
 
     pub(super) async fn record(

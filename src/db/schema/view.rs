@@ -2,13 +2,8 @@
 //!
 //! `believed_for` is how long a reading stays valid. Stored times are in microseconds.
 //!
-//! `ha_present` has one row per state. To save writes, a reading that repeats the previous one usually leaves the
-//! state's own row alone, so the view must also look in three other places:
-//!
-//! - A shared round is a row of `ha_round` that records the latest poll of several states; see `plan::rounds`.
-//! - A repeated instance poll found the same instances as the stored one. It is recorded only in the host's
-//!   `instance.round` state; see `plan::instance_lists`.
-//! - A watermark records when the unchanged frames of many hosts last arrived; see `plan::quiet`.
+//! `ha_present` has one row per state. A reading that repeats the previous one usually leaves the state's row alone, so
+//! the view also reads the watermarks, which record when unchanged frames last arrived; see `plan::quiet`.
 //!
 //! Each function returns one fragment of SQL, and [`views`] assembles them. `sql/views/` has the result for each
 //! engine.
@@ -22,7 +17,7 @@ use super::conditions::{
     overdue_reason,
 };
 use super::host_view;
-use super::quiet_views::{self, JOIN_SHARED_ROUND, LAST_REPEAT_EARLIEST, REPEAT_COUNT, greatest};
+use super::quiet_views::{self, LAST_REPEAT_EARLIEST, REPEAT_COUNT, greatest, max_over_repeats};
 use crate::plan::state::identity::RIVAL_SLACK_MICROS;
 use crate::session::Engine;
 
@@ -38,12 +33,10 @@ const IS_NETWORK_PROBE: &str = "substr(state.meter, 1, 13) = 'host_network.'";
 
 /// The time from which a state's expiry is counted, not counting the watermarks. For an instance, it is the arrival of
 /// its host's newest instance poll, because the row of a removed instance is never updated.
-const STORED_SEEN_AT: &str =
-    "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";
+const STORED_SEEN_AT: &str = "coalesce(instance_poll.received_at, state.received_at)";
 
 /// How long a state stays valid after that time.
-const STATE_TIMEOUT: &str =
-    "coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)";
+const STATE_TIMEOUT: &str = "coalesce(instance_poll.believed_for, state.believed_for)";
 
 /// Returns the SQL that creates or replaces all views. Readers never find one missing: MySQL replaces a view
 /// atomically, and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
@@ -55,14 +48,16 @@ pub(super) fn views(engine: Engine) -> String {
         "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
         "",
     );
-    let table_views = views_of_renamed_tables(engine);
+    // `ha_state` is replaced last, because an earlier `ha_present` may read columns that it no longer has.
+    let [states, agents, paths] =
+        quiet_views::queries(engine).map(|(name, query)| quiet_views::create(engine, name, &query));
     let now = clock(engine);
     let present = present_definition(engine);
     let hosts = host_view::definition(engine);
     format!(
-        "{drop_old_views}{table_views}{create} ha_clock AS SELECT {now} AS now;
+        "{drop_old_views}{agents}{paths}{create} ha_clock AS SELECT {now} AS now;
 {create} {present}
-{create} {hosts}"
+{create} {hosts}{states}"
     )
 }
 
@@ -75,13 +70,6 @@ pub fn clock(engine: Engine) -> &'static str {
         "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
         "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))",
     )
-}
-
-/// The statements that create views under the names of the tables that have the suffix `_stored`.
-fn views_of_renamed_tables(engine: Engine) -> String {
-    quiet_views::queries(engine)
-        .map(|(name, query)| quiet_views::create(engine, name, &query))
-        .concat()
 }
 
 /// The SQL that defines `ha_present`, without the leading `CREATE VIEW`. The inner query computes each state's columns,
@@ -104,8 +92,8 @@ FROM (
     )
 }
 
-/// The tables of the inner query, with the aliases that all other fragments use. `state` is the state's own row, and
-/// `agent` is its reporter's. `shared_round` is the state's shared round, if that is newer than its own row.
+/// The tables of the inner query, with the aliases that all other fragments use. `state` is the state's row, and
+/// `agent` is its reporter's.
 fn joined_tables(engine: Engine) -> String {
     let replaced_epoch = join_replaced_epoch();
     let contradiction = join_contradiction(engine);
@@ -113,7 +101,6 @@ fn joined_tables(engine: Engine) -> String {
     format!(
         "ha_clock AS clock
     CROSS JOIN ha_state_stored AS state
-    {JOIN_SHARED_ROUND}
     LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
     {JOINS}
     {COLLECTOR_JOINS}
@@ -155,7 +142,7 @@ const JOIN_INSTANCE_POLL: &str =
     "LEFT JOIN ha_state_stored AS instance_poll ON state.meter = 'instance.state' AND instance_poll.observer = state.observer
         AND instance_poll.meter = 'instance.round' AND instance_poll.resource_id = state.observer
     LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = instance_poll.observer
-        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq + coalesce(instance_poll.round_place, 0)";
+        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq";
 
 /// Joins a `pollster.failed` state as `failure`, if it is newer than the state's reading and concerns its pollster.
 fn join_failure(engine: Engine) -> String {
@@ -165,8 +152,7 @@ fn join_failure(engine: Engine) -> String {
         AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = {resource}
         AND (failure.epoch, failure.seq)
-            > (coalesce(instance_poll.epoch, shared_round.epoch, state.epoch),
-                coalesce(instance_poll.seq, shared_round.first_seq + state.round_place, state.seq))"
+            > (coalesce(instance_poll.epoch, state.epoch), coalesce(instance_poll.seq, state.seq))"
     )
 }
 
@@ -195,15 +181,16 @@ fn failure_resource(engine: Engine) -> String {
 /// that is reliable enough to fence a host.
 fn state_columns(engine: Engine) -> String {
     let host = subject_host();
-    let measured = changed_measurement(engine);
     let rounds = polls_with_this_value(engine);
-    let received_at = including_watermarks(engine, &stored_received_at());
+    let last_repeat_at = repeats_of_state(engine, LAST_REPEAT_EARLIEST);
+    let received_at = greatest(engine, "state.received_at", &last_repeat_at);
+    // Only a complete instance poll is ever covered by a watermark.
+    let confirmed_at = greatest(engine, "state.confirmed_at", &last_repeat_at);
     let is_boolean = is_boolean_meter();
     let place = INSTANCE_PLACE;
     let reason = reason_for_unknown(engine);
-    let seq = newest_seq();
-    let observed_at = newest_observed_at(engine);
-    let poll_repeated_at = repeated_poll_column("received_at");
+    // A watermark has no timestamps, so move the stored one forward by as much as the arrival time.
+    let observed_at = format!("state.observed_at + {received_at} - state.received_at");
     // Releases up to 0.7 stored the weakly authenticated readings of 0.1 agents with this quality.
     let is_not_from_legacy_agent = "state.quality <> 'legacy'";
     // Only the rows that were migrated from release 0.1 have no `tags`.
@@ -215,20 +202,20 @@ fn state_columns(engine: Engine) -> String {
         state.cluster AS cluster,
         state.meter AS meter,
         state.resource_id AS resource,
-        coalesce({measured}, state.volume) AS value,
-        CASE WHEN {measured} IS NULL THEN state.since ELSE shared_round.received_at END AS since,
+        state.volume AS value,
+        state.since AS since,
         {rounds} AS rounds,
         (clock.now - {received_at}) / 1e6 AS age,
         {is_boolean} AS is_switch,
         {place} AS place,
         {reason} AS reason,
-        coalesce(shared_round.epoch, state.epoch) AS epoch,
-        {seq} AS seq,
+        state.epoch AS epoch,
+        state.seq AS seq,
         state.quality AS quality,
         {observed_at} AS observed_at,
-        (clock.now - coalesce({poll_repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
+        CASE WHEN state.confirmed_at IS NOT NULL THEN (clock.now - {confirmed_at}) / 1e6 END AS confirmed_age,
         state.metadata AS metadata,
-        coalesce(shared_round.paths, state.paths) AS paths,
+        state.paths AS paths,
         {is_not_from_legacy_agent} AND {is_not_migrated} AND {is_not_contradicted} AS fit_for_fencing"
     )
 }
@@ -244,39 +231,38 @@ fn subject_host() -> String {
     )
 }
 
-/// The value that the shared round holds for a measurement that has changed, such as a round-trip time. It is null if
-/// the value in the state's own row still holds.
-fn changed_measurement(engine: Engine) -> String {
-    // `volumes` is a JSON object, keyed by each state's offset in the round. A path looks like `$."1000002"`.
-    let json_path = concat(engine, &["'$.\"'", "state.round_place", "'\"'"]);
-    match engine {
-        Engine::Sqlite => format!("json_extract(shared_round.volumes, {json_path})"),
-        // Adding `0e0` makes MySQL convert JSON to a number.
-        Engine::Mysql => format!("(JSON_EXTRACT(shared_round.volumes, {json_path}) + 0e0)"),
-    }
+/// The maximum of `value` over the registrations of the state's stored reading.
+///
+/// An instance has the same registrations as the poll that lists it. They are looked up through that poll, because
+/// MariaDB then evaluates the subquery once for all instances of a host.
+fn repeats_of_state(engine: Engine, value: &str) -> String {
+    // The poll's `volume` is the number of instances, whose readings have the sequence numbers just before its own.
+    let is_in_poll = "state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq";
+    repeats_of_poll_if(engine, is_in_poll, value)
+}
+
+/// The last repeat of the reading from which the state's expiry is counted; see [`STORED_SEEN_AT`].
+fn last_repeat_seen(engine: Engine) -> String {
+    let has_poll = "instance_poll.observer IS NOT NULL";
+    repeats_of_poll_if(engine, has_poll, LAST_REPEAT_EARLIEST)
+}
+
+/// The maximum of `value` over the registrations of the instance poll if the condition holds, and else of the state.
+fn repeats_of_poll_if(engine: Engine, condition: &str, value: &str) -> String {
+    let of_poll = max_over_repeats(engine, value, "instance_poll");
+    let of_state = max_over_repeats(engine, value, "state");
+    format!("CASE WHEN {condition} THEN {of_poll}\n            ELSE {of_state} END")
 }
 
 /// The number of consecutive polls that had the state's value.
-///
-/// In a shared round, that is the round's count of polls minus `round_before`, the count before the value began. A
-/// measurement that has just changed has 1.
 fn polls_with_this_value(engine: Engine) -> String {
-    let measured = changed_measurement(engine);
-    // In an `instance.round` row, `round_before` holds the number of repeats instead.
-    let repeats = repeated_poll_column("round_before");
-    let stored_polls = format!(
-        "CASE WHEN shared_round.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
-            WHEN {measured} IS NULL THEN shared_round.count - state.round_before ELSE 1 END"
-    );
     // Add the repeats that only a watermark has counted. A volatile meter has none, because its value differs in every
     // poll even if its frame counts as unchanged.
-    let counted = quiet_views::max_over_state_repeats(engine, REPEAT_COUNT);
+    let counted = repeats_of_state(engine, REPEAT_COUNT);
     let unstored_polls = greatest(engine, "0", &counted);
     let volatile = meters::sql_list(|meter| meter.is_volatile);
-    format!(
-        "{stored_polls}
-            + CASE WHEN state.meter IN ({volatile}) THEN 0 ELSE {unstored_polls} END"
-    )
+    format!("state.rounds + CASE WHEN state.meter IN ({volatile}) THEN 0 ELSE {unstored_polls} END")
 }
 
 /// Whether an instance is still on its host. It is `there` if the host's newest instance poll includes it, `gone` if
@@ -301,14 +287,13 @@ fn reason_for_unknown(engine: Engine) -> String {
     let silent_reason = overdue_reason("'silent'");
     let stale_reason = overdue_reason("'stale'");
     let has_poll_failed = has_poll_failed(engine);
-    let seen_at = including_watermarks(engine, STORED_SEEN_AT);
+    let seen_at = greatest(engine, STORED_SEEN_AT, &last_repeat_seen(engine));
     // Whether the collector has not listened for long enough to be sure that it missed no newer reading.
     let is_state_unmonitored = is_listening_too_briefly(&seen_at, STATE_TIMEOUT);
     let may_be_from_clone = loss_may_come_from_clone();
     let is_boolean = is_boolean_meter();
     let sends_heartbeats = "heartbeat.observer IS NOT NULL";
-    let predates_agent_restart =
-        "coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch";
+    let predates_agent_restart = "coalesce(instance_poll.epoch, state.epoch) < agent.epoch";
     let is_dated_in_future = format!("{STORED_SEEN_AT} > clock.now + {FUTURE_MICROS_MAX}");
     let has_expired = format!("{seen_at} < clock.now - {STATE_TIMEOUT}");
     let has_misdated_messages = format!("agent.clock_off_at >= clock.now - {STATE_TIMEOUT}");
@@ -332,7 +317,7 @@ fn reason_for_unknown(engine: Engine) -> String {
 fn has_poll_failed(engine: Engine) -> String {
     let is_recent = "failure.received_at >= clock.now - failure.believed_for";
     // An unchanged frame that has arrived clearly later than the failure shows that the poll works again.
-    let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
+    let last_repeat_at = last_repeat_seen(engine);
     format!("{is_recent} AND failure.received_at + {AFTER_FAILURE_MICROS} > {last_repeat_at}")
 }
 
@@ -358,53 +343,6 @@ fn loss_may_come_from_clone() -> String {
 fn is_boolean_meter() -> String {
     let boolean_meters = meters::sql_list(|meter| meter.is_boolean);
     format!("state.meter IN ({boolean_meters})")
-}
-
-/// The sequence number of the state's newest stored reading.
-fn newest_seq() -> String {
-    // In an `instance.round` row, `round_place` holds how far the sequence numbers have advanced since the stored poll.
-    let advance = repeated_poll_column("round_place");
-    format!(
-        "CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
-            ELSE coalesce(shared_round.first_seq + state.round_place, state.seq + {advance}, state.seq) END"
-    )
-}
-
-/// When the state's newest reading was taken, by the reporter's clock.
-fn newest_observed_at(engine: Engine) -> String {
-    let of_repeated_poll = repeated_poll_column("observed_at");
-    let stored =
-        format!("coalesce(shared_round.observed_at, {of_repeated_poll}, state.observed_at)");
-    // A watermark has no timestamps, so move the stored one forward by as much as the arrival time.
-    let stored_received_at = stored_received_at();
-    let received_at = including_watermarks(engine, &stored_received_at);
-    format!("{stored} + {received_at} - {stored_received_at}")
-}
-
-/// When the state's value last arrived, not counting the watermarks.
-fn stored_received_at() -> String {
-    let of_repeated_poll = repeated_poll_column("received_at");
-    format!("coalesce(shared_round.received_at, {of_repeated_poll}, state.received_at)")
-}
-
-/// The later of a stored arrival time and the last repeat that a watermark records.
-fn including_watermarks(engine: Engine, stored_at: &str) -> String {
-    let last_repeat_at = quiet_views::max_over_state_repeats(engine, LAST_REPEAT_EARLIEST);
-    greatest(engine, stored_at, &last_repeat_at)
-}
-
-/// The SQL expression for a column of the host's `instance.round` row, if that row records repeats of the poll that
-/// reported this instance. It is null for all other states.
-fn repeated_poll_column(column: &str) -> String {
-    let has_repeats = "instance_poll.round_place IS NOT NULL";
-    let is_same_epoch = "state.epoch = instance_poll.epoch";
-    // The row's `volume` is the number of instances, whose readings have the sequence numbers just before its own.
-    let is_in_poll =
-        "state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq";
-    format!(
-        "CASE WHEN {has_repeats} AND {is_same_epoch}
-                AND {is_in_poll} THEN instance_poll.{column} END"
-    )
 }
 
 /// The SQL expression that concatenates strings.

@@ -23,7 +23,7 @@ pub(super) enum Dialect {
 pub type SqlColumn = (&'static str, SqlValue);
 
 /// The maximum number of rows per statement. The row count of a statement is always a power of two, so that few
-/// distinct statements are prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's limit of 32,766
+/// distinct statements are prepared. The widest row has 21 columns, so 256 rows stay far below SQLite's limit of 32,766
 /// parameters. Larger statements are no faster.
 pub(super) const ROWS_PER_STATEMENT: usize = 256;
 
@@ -46,8 +46,8 @@ pub enum OnConflict {
     Ignore,
     /// Update the existing row with the new values.
     Update(&'static [&'static str]),
-    /// Replace the existing row. The new one must have all columns, and the table only one unique key. This has the
-    /// shortest text, and SQLite looks the row up once instead of three times.
+    /// Replace the existing row. The new one must have all columns in the table's order, and the table only one unique
+    /// key. This has the shortest text, and SQLite looks the row up once instead of three times.
     Replace,
     /// Like `Update`, but only if the new row is newer by its `epoch` and `seq` columns. The first field is the SQL
     /// operator that compares the new pair with the stored one, such as `>`. The comparison is part of the statement,
@@ -209,15 +209,14 @@ pub(super) fn insert(
         Dialect::Sqlite => sqlite_conflict_clause(table, &columns),
         Dialect::Mysql | Dialect::Mariadb => mysql_conflict_clause(dialect, table, &columns),
     };
-    let columns = columns.join(", ");
-    let verb = match table.existing {
-        OnConflict::Replace => "REPLACE",
-        _ => "INSERT",
+    let name = table.name;
+    let text = match table.existing {
+        OnConflict::Replace => format!("REPLACE INTO {name} VALUES{rows}"),
+        _ => format!(
+            "INSERT INTO {name}({})VALUES{rows}{conflict_clause}",
+            columns.join(", ")
+        ),
     };
-    let text = format!(
-        "{verb} INTO {}({columns})VALUES{rows}{conflict_clause}",
-        table.name
-    );
     // Remove optional spaces, because MariaDB copies the text into its binary log, where it takes as much room as the
     // rows.
     text.replace(", ", ",").replace(" = ", "=")
@@ -480,7 +479,8 @@ mod tests {
     async fn keyed_updates_use_an_index() {
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
 
-        use crate::write::state::{CONFIRM_INSTANCES, RECORD_LATEST_SAMPLE};
+        use crate::write::state::RECORD_LATEST_SAMPLE;
+        use crate::write::state::instance_rounds::CONFIRM_INSTANCES;
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
             .unwrap();
@@ -525,10 +525,7 @@ mod tests {
         let (assignments, statement) = through_variables(&text, &mut values);
         assert_eq!(assignments, "SET @0=?,@1=?,@2=?,@3=?,@4=?,@5=?,@6=?,@7=?");
         assert_eq!(values.len(), 8);
-        assert_eq!(
-            statement,
-            "REPLACE INTO t(message_id,seen_at)VALUES(@0,@1),(@2,@3),(@4,@5)"
-        );
+        assert_eq!(statement, "REPLACE INTO t VALUES(@0,@1),(@2,@3),(@4,@5)");
     }
 
     #[test]

@@ -2,16 +2,13 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use ha_model::{Received, ReceivedMeter};
+use ha_model::{Received, ReceivedMeter, meters};
 
 use crate::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
-use crate::plan::instance_lists::InstanceList;
-use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::plan::rows::ResourceFields;
 use crate::plan::state::identity::ReporterEpoch;
 
@@ -39,7 +36,10 @@ pub(crate) struct WriterCache {
     pub(crate) meters: HashMap<ReceivedMeter, i64>,
     /// Resource IDs.
     pub(crate) resources: HashMap<ResourceHash, i64>,
-    /// The keyed hasher for [`ResourceHash`].
+    /// The states of uncached meters that the open transaction has looked up, by a keyed hash of their key. None stands
+    /// for a state that does not exist.
+    looked_up: HashMap<u64, Option<KnownState>>,
+    /// The keyed hasher for `resources` and `looked_up`.
     hasher: RandomState,
     /// Whether the quarantined messages have been counted.
     pub(crate) is_quarantine_counted: bool,
@@ -73,14 +73,10 @@ pub(crate) struct Reporter {
     pub(crate) paths: HashSet<String>,
     /// The deduplication records, by epoch.
     pub(crate) windows: HashMap<i64, EpochWindow>,
-    /// The states that may share a round, sorted by resource and then by meter.
+    /// The states of the cached meters, sorted by resource and then by meter.
     states: Vec<(StateName, KnownState)>,
-    /// The shared rounds, by number.
-    pub(crate) rounds: HashMap<i64, SharedRound>,
-    /// Whether `states` and `rounds` have been fully loaded.
+    /// Whether `states` has been fully loaded.
     pub(crate) are_states_loaded: bool,
-    /// The host's stored instance list; None if the next poll cannot be recorded as a repeat.
-    pub(crate) instances: Option<InstanceList>,
 }
 
 /// Identifies a state within its reporter.
@@ -91,36 +87,6 @@ struct StateName {
 }
 
 impl Reporter {
-    /// Counts the states in each round, by round number. The heartbeat's round is included even if it is empty, so that
-    /// it never counts as free.
-    pub(crate) fn states_per_round(&self) -> BTreeMap<i64, usize> {
-        let mut counts = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
-        for (_, state) in &self.states {
-            if let Some(position) = state.round_position {
-                *counts.entry(position.round).or_default() += 1;
-            }
-        }
-        counts
-    }
-
-    /// Yields the numbers of rounds that no state uses: first those that already have a row, and then new numbers
-    /// without end. `in_use` is the result of [`Self::states_per_round`].
-    pub(crate) fn free_rounds(
-        &self,
-        in_use: &BTreeMap<i64, usize>,
-    ) -> impl Iterator<Item = i64> + use<> {
-        let cached_rounds = self.rounds.keys().copied();
-        let mut unused: Vec<i64> = cached_rounds
-            .filter(|round| !in_use.contains_key(round))
-            .collect();
-        unused.sort_unstable();
-        let highest_in_use = in_use.keys().next_back().copied();
-        let highest_unused = unused.last().copied();
-        let highest = highest_in_use.max(highest_unused);
-        let first_new = highest.unwrap_or(HEARTBEAT_ROUND) + 1;
-        unused.into_iter().chain(first_new..)
-    }
-
     /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         let index = self.find(key).ok()?;
@@ -257,14 +223,32 @@ impl WriterCache {
         self.reporters.entry(reporter.to_owned()).or_default()
     }
 
-    /// Looks up a cached state.
+    /// A state that is cached, or that the open transaction has looked up.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
+        if meters::properties(key.meter).is_uncached {
+            return self.looked_up.get(&self.hasher.hash_one(key))?.as_ref();
+        }
         self.reporter(key.reporter)?.state(key)
     }
 
-    /// Caches a state, if its meter may share a round.
+    /// Notes that a state of an uncached meter is being looked up. Returns false if this transaction has already done so.
+    pub(crate) fn begin_lookup(&mut self, key: StateKey<'_>) -> bool {
+        let hash = self.hasher.hash_one(key);
+        let is_first = !self.looked_up.contains_key(&hash);
+        self.looked_up.entry(hash).or_default();
+        is_first
+    }
+
+    /// Drops the states that were needed for one transaction only.
+    pub(crate) fn end_transaction(&mut self) {
+        self.looked_up = HashMap::default();
+    }
+
+    /// Caches a state. That of an uncached meter is kept until the transaction ends.
     pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
-        if !rounds::may_share(key.meter) {
+        if meters::properties(key.meter).is_uncached {
+            self.looked_up
+                .insert(self.hasher.hash_one(key), Some(state));
             return;
         }
         state.paths = intern(&mut self.paths, &*state.paths);

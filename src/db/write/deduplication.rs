@@ -32,7 +32,7 @@ pub(crate) const RETIRED: i64 = i64::MAX;
 const SEEN: SqlTable = table(
     "ha_seen",
     "failed to store sequence numbers for deduplication",
-    OnConflict::Update(&["observer", "epoch"]),
+    OnConflict::Replace,
 );
 
 /// The message IDs of plain Ceilometer senders.
@@ -151,7 +151,7 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         let rows = changed
             .iter()
-            .map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));
+            .map(|((host, epoch), window)| seen_row(host, *epoch, window, self.now));
         self.session.put(&SEEN, rows).await?;
         let mut with_new_epoch = Vec::new();
         for (key, window) in changed {
@@ -250,12 +250,13 @@ impl Transaction {
 }
 
 /// A row of `ha_seen`. The column `runs` holds the sequence numbers, encoded as ranges.
-fn seen_row(reporter: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
+fn seen_row(reporter: &str, epoch: i64, window: &EpochWindow, now: i64) -> Vec<SqlColumn> {
     vec![
         ("observer", reporter.into()),
         ("epoch", epoch.into()),
-        ("runs", seen.encode().into()),
+        ("runs", window.seen.encode().into()),
         ("seen_at", now.into()),
+        ("retired_seq", window.retired_seq.into()),
     ]
 }
 

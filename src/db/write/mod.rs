@@ -7,7 +7,6 @@
 mod cache;
 pub(crate) mod deduplication;
 pub(crate) mod history;
-mod instance_lists;
 pub(crate) mod liveness;
 mod notifications;
 mod ownership;

@@ -7,7 +7,7 @@ use ha_config::HistorySettings;
 use ha_config::pipeline::Emitter;
 use ha_model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
 use ha_support::clock;
-use ha_wire::{Frame, RepeatedFrame, Signing, Verifier, Via};
+use ha_wire::{Frame, PollPart, RepeatedFrame, Signing, Verifier, Via};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
@@ -180,6 +180,7 @@ pub(super) fn repeated_frame(
         path: frame.path.to_owned(),
         proof: Proof::SharedSecret,
         layout: frame.layout_id(hasher),
+        poll_part: PollPart::of(&frame.readings(Proof::SharedSecret).unwrap()),
         measurements: measurements
             .map(|measurement| (measurement, arrived_at))
             .collect(),

@@ -3,13 +3,13 @@
 //! [`Transaction::store`] validates the messages, separates the duplicates, computes the changes, and writes them.
 //!
 //! Most readings never get here. The quiet route keeps repeated frames in memory, and a registration records that they
-//! keep arriving. A state's own row is then out of date, so some steps first consult the registrations; see
+//! keep arriving. A state's row is then out of date, so some steps first consult the registrations; see
 //! [`crate::plan::quiet`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ha_model::{Received, UtcTime, Value};
+use ha_model::{Received, UtcTime, Value, meters};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
@@ -18,7 +18,6 @@ use crate::error::StoreError;
 use crate::plan::batch::{self, Deduplicated, HistorySelection, Windows, distinct};
 use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSampleAllowance;
-use crate::plan::instance_lists::RepeatDetection;
 use crate::plan::liveness::listening::{Receptions, is_broker};
 use crate::plan::quarantine::bisect::BatchPart;
 use crate::plan::quiet::{QuietFrames, RegisteredHosts};
@@ -103,9 +102,7 @@ impl Transaction {
 
         // Apply the repeats that only registrations have recorded, and compute the new states from the result.
         self.catch_up_states(&deduplicated, &registered).await?;
-        let changes = self
-            .plan_state_changes(&deduplicated, RepeatDetection::On, report)
-            .await?;
+        let changes = self.plan_state_changes(&deduplicated, report).await?;
 
         // Write history, current state and the deduplication records.
         let samples = self.select_samples(
@@ -192,6 +189,22 @@ impl Transaction {
         })
     }
 
+    /// Removes the duplicates among the readings about instances, and records only their arrival. Adding their paths
+    /// would rewrite the row of every instance.
+    async fn drop_instance_copies(
+        &mut self,
+        deduplicated: &mut Deduplicated<'_>,
+    ) -> Result<(), StoreError> {
+        let is_copy = |row: &mut Row<'_>| {
+            row.live().is_some() && meters::properties(&row.received.meter.name).is_uncached
+        };
+        let copies: Vec<Row<'_>> = deduplicated.duplicates.extract_if(.., is_copy).collect();
+        let arrivals = copies
+            .iter()
+            .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
+        self.record_arrivals(arrivals.collect()).await
+    }
+
     /// Removes the rows of RabbitMQ's history queue that the quiet route accounts for, and returns their number.
     fn drop_copies_of_kept_readings(&self, rows: &mut Vec<Row<'_>>) -> usize {
         let is_copy = |row: &mut Row<'_>| {
@@ -265,15 +278,7 @@ impl Transaction {
         let mut report = StoreReport::default();
         self.downsampling = self.downsampling.without_periods();
         self.catch_up_states(&deduplicated, &registered).await?;
-        // Without the quiet route, each instance's row records its own history samples, and must be current for that.
-        let detection = if self.uses_quiet_route {
-            RepeatDetection::On
-        } else {
-            RepeatDetection::Off
-        };
-        let changes = self
-            .plan_state_changes(&deduplicated, detection, &mut report)
-            .await?;
+        let changes = self.plan_state_changes(&deduplicated, &mut report).await?;
         self.put_current_state(&deduplicated, changes, &windows, &mut report)
             .await?;
         self.correct_postdated(&deduplicated).await?;

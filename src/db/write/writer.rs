@@ -291,8 +291,7 @@ impl Writer {
                     self.overload.note_lock_wait(locked_at);
                 }
             }
-            // The unknown writer may be a collector of an earlier release, which would consider a host silent if its
-            // frames were discarded. End the overload, so that no frame is discarded.
+            // The database may have been restored, so no owner can be trusted to store its hosts' frames.
             OtherWriters::Unknown => self.overload = Overload::default(),
         }
     }
@@ -323,6 +322,7 @@ impl Writer {
         }
         if result.is_ok() {
             self.cache = transaction.cache;
+            self.cache.end_transaction();
         }
         // If `result` is an error, this rolls the transaction back or drops the connection.
         self.connection.put_back(transaction.session, result).await

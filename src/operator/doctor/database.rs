@@ -96,10 +96,9 @@ fn judge_latency(engine: &str, took: Duration) -> Finding {
 fn error_finding(name: &str, error: &StoreError) -> Finding {
     let found = Chain(error).to_string();
     match error {
-        StoreError::NoSchema(_)
-        | StoreError::OlderSchema { .. }
-        | StoreError::PendingMigration
-        | StoreError::NoDatabase(_) => Code::schema_outdated.found(found),
+        StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::NoDatabase(_) => {
+            Code::schema_outdated.found(found)
+        }
         StoreError::NewerSchema { .. } => Code::schema_newer.found(found),
         _ => Code::database_unavailable.found(found).about(name),
     }

@@ -26,7 +26,7 @@ use hmac::Mac;
 
 pub use self::decode::{Frame, Measurement};
 pub use self::encode::{frames, with_measurements};
-pub use self::repeated::{FrameContent, RepeatedFrame};
+pub use self::repeated::{FrameContent, PollPart, RepeatedFrame};
 use super::Refusal;
 use super::keys::HostKey;
 use super::signature::HmacSha256;

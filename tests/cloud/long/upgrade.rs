@@ -1,4 +1,4 @@
-//! Upgrades a running installation one controller at a time, and then fails a node over.
+//! Upgrades a running installation, and then fails a node over.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn wait_for_dbsync(lab: &Lab, expected: &str) {
 }
 
 #[test]
-fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
+fn a_failover_works_after_an_upgrade_from_the_latest_release() {
     let lab = Lab::up_with(&releases::latest_programs(), &[]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
@@ -45,9 +45,9 @@ fn a_failover_works_after_a_rolling_upgrade_from_the_latest_release() {
 
     // This replaces the programs on all machines, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
-    lab.run(&["service", "restart", "ctl-1", "collector", "agent"]);
-    wait_until_ready();
-    lab.run(&["service", "restart", "ctl-2", "collector", "agent"]);
+    for controller in ["ctl-1", "ctl-2"] {
+        lab.run(&["service", "restart", controller, "collector", "agent"]);
+    }
     wait_for_dbsync(&lab, "nothing to do");
     // The node that fails keeps the old agent.
     for node in ["node-2", "node-3"] {

@@ -62,7 +62,7 @@ fn assert_unchanged_host_stays_current(scratch: &Scratch, format: &str) {
     let agent = agent_with(&site, format);
     // The stored reading is long overdue, and the states that release 0.1 and the query `paths` read are current.
     wait_for_row(scratch, "SELECT 1 FROM ha_present AS present, ha_state AS state, ha_path AS route, ha_clock,
-        (SELECT max(received_at) AS at FROM ha_round WHERE believed_for = 3000000) AS newest
+        (SELECT max(received_at) AS at FROM ha_state_stored WHERE believed_for = 3000000) AS newest
         WHERE present.meter = 'storage_connectivity' AND present.verdict = 'up' AND present.rounds > 15
         AND state.meter = present.meter AND state.received_at > now - 3000000
         AND route.received_at > now - 3000000 AND newest.at < now - 5000000");
@@ -187,9 +187,7 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
     let (server, sites) = (Server::start(), [Loopback::new()]);
     let _collector = collector(&sites[0], &server.url(), "controller");
     let _fleet = fleet(&sites, &server, 30);
-    server.sql(
-        "ANALYZE TABLE ha_steady, ha_state_stored, ha_observer_stored, ha_path_stored, ha_round",
-    );
+    server.sql("ANALYZE TABLE ha_steady, ha_state_stored, ha_observer_stored, ha_path_stored");
     for view in ["ha_present", "ha_state", "ha_observer", "ha_path"] {
         let plan = server.sql(&format!(
             "EXPLAIN SELECT * FROM {view} WHERE observer = 'simulated-00007'"
@@ -200,7 +198,7 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
         );
         // These tables have a few rows, whatever the size of the fleet.
         let is_small = |step: &&String| {
-            ["mark", "collector", "listener"]
+            ["mark", "ha_watermark_path", "collector", "listener"]
                 .iter()
                 .any(|it| step.contains(&format!("\t{it}\t")))
         };

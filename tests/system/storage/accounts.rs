@@ -172,7 +172,7 @@ fn only_the_decider_account_writes_the_journal_on_mariadb() {
 }
 
 #[test]
-fn a_collector_waits_until_setup_database_has_renamed_the_tables_on_mariadb() {
+fn a_collector_waits_until_setup_database_has_migrated_the_tables_on_mariadb() {
     let installation = Installation::new();
     installation.set_up("", Ok("create the database fresh"));
     for table in ["ha_state", "ha_observer", "ha_path"] {
@@ -181,6 +181,9 @@ fn a_collector_waits_until_setup_database_has_renamed_the_tables_on_mariadb() {
              REVOKE ALL ON fresh.{table}_stored FROM collector"
         ));
     }
+    installation.server.sql(
+        "DELETE FROM fresh.ha_schema WHERE version > 1; DELETE FROM fresh.ha_migration WHERE version > 5",
+    );
     let collector = installation.site.collector_with(&installation.options());
     let _agent = installation.site.agent();
     collector.wait_for_log("run compute-ha setup-database");

@@ -1062,8 +1062,7 @@ mod store {
             db.store(&[reading(1)]).await.unwrap();
             db.store(&[reading(2)]).await.unwrap();
             scratch.change(
-                "UPDATE ha_seen SET runs = x'ff'; UPDATE ha_state_stored SET paths = 'x'; \
-                 UPDATE ha_round SET paths = 'x', volumes = 'x'",
+                "UPDATE ha_seen SET runs = x'ff'; UPDATE ha_state_stored SET paths = 'x'",
             ).await;
             assert_eq!(db.store(&[reading(3)]).await.unwrap().stored, 1);
             let fleet = db.fleet().await.unwrap();
@@ -1486,13 +1485,11 @@ mod contract {
             }
             // After the database's clock is set back by an hour, every reading is an hour in the future.
             for (host, seconds) in [("silent", -91), ("ahead", 3600)] {
-                for table in ["ha_state_stored", "ha_round"] {
-                    let change = format!(
-                        "UPDATE {table} SET received_at = received_at + {seconds} * 1000000 \
-                         WHERE observer = '{host}'"
-                    );
-                    scratch.run(&change).await;
-                }
+                let change = format!(
+                    "UPDATE ha_state_stored SET received_at = received_at + {seconds} * 1000000 \
+                     WHERE observer = '{host}'"
+                );
+                scratch.run(&change).await;
             }
             let page = query(&scratch, "present");
             let verdicts =

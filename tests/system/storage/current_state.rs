@@ -512,7 +512,7 @@ mod forget {
                 let beat = about("compute.heartbeat", host, 1.0, reading_of(host, 1, 1));
                 db.store(&[beat]).await.unwrap();
             }
-            for table in ["ha_state_stored", "ha_path_stored", "ha_observer_stored", "ha_round"] {
+            for table in ["ha_state_stored", "ha_path_stored", "ha_observer_stored"] {
                 let micros = 600 * SECOND;
                 let age = format!(
                     "UPDATE {table} SET received_at = received_at - {micros} WHERE observer = 'n-1'"

@@ -9,14 +9,13 @@ mod docs;
 mod galera;
 mod gnocchi;
 mod history;
-mod instance_lists;
+mod instance_polls;
 mod mysql;
 mod mysql_variants;
 mod postdated;
 mod quarantine;
 mod queries;
 mod retention;
-mod rounds;
 mod server_logs;
 mod silence;
 

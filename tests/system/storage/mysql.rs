@@ -494,8 +494,6 @@ async fn conditional_upserts_keep_the_newer_reading() {
                     .bind(seq)
                     .bind(seq)
                     .bind(seq)
-                    .bind(seq)
-                    .bind(seq)
                     .bind(mark)
                     .bind(mark)
                     .bind(mark)

@@ -71,25 +71,14 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     wait_for_state(&scratch, "node-1", "1|shared_secret|1");
     assert!(collector.terminate().success());
 
-    // Without the privilege to migrate, readings wait if the schema is too old to store them.
-    restore(&mut scratch, "0.2").await;
-    scratch.server().sql(REVOKE_DDL);
-    let collector = site.collector_with(&lines);
-    site.send(&signed(&newer("node-3", 1)));
-    collector.wait_for_log("command denied");
-    collector.wait_for_log("failed to store a batch: database schema is outdated");
-    scratch.server().sql(GRANT_DDL);
-    collector.wait_for_log("applied migration 1");
-    wait_for_state(&scratch, "node-3", "1|shared_secret|1");
-    assert!(collector.terminate().success());
-
-    // The previous release's schema can store them.
+    // Without the privilege to migrate, readings wait.
     restore(&mut scratch, "0.7").await;
     scratch.server().sql(REVOKE_DDL);
     let collector = site.collector_with(&lines);
     site.send(&signed(&newer("node-3", 1)));
     collector.wait_for_log("command denied");
-    wait_for_state(&scratch, "node-3", "1|shared_secret|1");
+    collector.wait_for_log("failed to store a batch: database schema is at version 1");
     scratch.server().sql(GRANT_DDL);
-    collector.wait_for_log("applied migration 6");
+    collector.wait_for_log("applied migration 10");
+    wait_for_state(&scratch, "node-3", "1|shared_secret|1");
 }

@@ -18,6 +18,10 @@ const MORE_ROWS: &str = "INSERT INTO ha_host_key VALUES ('node-9', 3, 10, 20);
     INSERT INTO ha_quarantine VALUES (17, 50, 'd', 'volume_missing', '', 'node-9', 'm', 'r', 'm-2', '{}');
     UPDATE ha_observer SET rival_epoch = 60, rival_at = 70";
 
+/// The columns of a state that neither a shared round nor a repeated instance poll could override.
+const UNSHARED_COLUMNS: &str =
+    "observer, meter, resource_id, history_volume, tags, quality, cluster, metadata";
+
 /// Columns, indexes, views and recorded versions.
 pub(super) async fn schema(scratch: &Scratch) -> Vec<String> {
     let catalog = if scratch.is_sqlite() {
@@ -69,10 +73,27 @@ impl Content {
                  (SELECT table_name FROM information_schema.views WHERE table_schema = DATABASE()) GROUP BY 1"
         };
         let tables = scratch.query_lines(tables).await;
-        let tables = tables.iter().map(|row| row.split_once('|').unwrap());
+        let tables: Vec<_> = tables
+            .iter()
+            .map(|row| row.split_once('|').unwrap())
+            .collect();
+        // Since release 0.2, `ha_round` has held the latest poll of some states. Migration 10 moves that into their rows,
+        // so those columns are compared through the view; see `rounds.rs`.
+        let has_shared_rounds = tables
+            .iter()
+            .any(|(_, columns)| columns.contains("`round_place`"));
         let queries: Vec<String> = tables
+            .into_iter()
             .filter(|(table, _)| !["ha_schema", "ha_migration", "ha_legacy_host"].contains(table))
-            .map(|(table, columns)| format!("SELECT '{table}', {columns} FROM {table}"))
+            .filter(|(table, _)| !has_shared_rounds || *table != "ha_round")
+            .map(|(table, columns)| {
+                let columns = if columns.contains("`round_place`") {
+                    UNSHARED_COLUMNS
+                } else {
+                    columns
+                };
+                format!("SELECT '{table}', {columns} FROM {table}")
+            })
             .collect();
         let query = queries
             .join(";")
@@ -89,6 +110,10 @@ impl Content {
         for table in ["ha_state", "ha_observer", "ha_path"] {
             query = query.replace(&format!("FROM {table};"), &format!("FROM {table}_stored;"));
         }
+        query = query.replace(
+            "FROM ha_watermark;",
+            "FROM ha_watermark JOIN ha_watermark_path USING (id);",
+        );
         query.pop();
         Content { query, rows }
     }
@@ -101,7 +126,7 @@ impl Content {
 }
 
 /// Runs a query with the database's clock stopped just after the last reading.
-async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
+pub(super) async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
     let last = scratch
         .query_lines("SELECT max(received_at) FROM ha_path")
         .await;
@@ -206,7 +231,7 @@ on_each_engine! {
             assert_same_lines(&answers(&scratch, release).await, &before, release);
             assert_up_to_date(&scratch).await;
             let version = scratch.query_lines("SELECT max(version) FROM ha_schema").await;
-            assert_eq!(version, ["1"], "the previous release refuses any other version");
+            assert_eq!(version, ["4"], "earlier releases must refuse the database");
 
             let is_legacy = release == "0.1";
             let fit = u8::from(!is_legacy);
@@ -308,9 +333,9 @@ on_each_engine! {
         Database::dbsync(&scratch.url).await.unwrap();
         assert_same_lines(&schema(&scratch).await, &fresh, stray);
 
-        scratch.run("INSERT INTO ha_schema VALUES (3, 'a later release', 0)").await;
+        scratch.run("INSERT INTO ha_schema VALUES (5, 'a later release', 0)").await;
         let error = Database::dbsync(&scratch.url).await.unwrap_err();
-        assert!(matches!(error, StoreError::NewerSchema { found: 3, .. }), "{error}");
+        assert!(matches!(error, StoreError::NewerSchema { found: 5, .. }), "{error}");
 
         scratch.run(&format!("DELETE FROM ha_schema; {stray}")).await;
         let error = Database::dbsync(&scratch.url).await.unwrap_err();
@@ -321,19 +346,23 @@ on_each_engine! {
     async fn views_stay_readable_during_replacement_and_are_never_downgraded(scratch: Scratch) {
         let mut scratch = scratch;
         restore(&mut scratch, "0.7").await;
-        let db = Database::open(&scratch.url).await.unwrap();
+        let db = scratch.open().await;
         let states = db.states_of("node-2").await.unwrap().len();
         let is_done = AtomicBool::new(false);
         let read = async {
             while !is_done.load(Ordering::Relaxed) {
-                assert_eq!(db.states_of("node-2").await.unwrap().len(), states);
+                match db.states_of("node-2").await {
+                    Ok(found) => assert_eq!(found.len(), states),
+                    // MariaDB prepares a statement again only three times, and a fourth view may have been replaced by then.
+                    Err(error) => assert!(Chain(&error).to_string().contains("re-prepared"), "{error:?}"),
+                }
             }
         };
         let migrate = async {
             for _ in 0..10 {
+                scratch.run("DELETE FROM ha_migration WHERE version >= 6").await;
                 let done = Database::dbsync(&scratch.url).await.unwrap();
                 assert!(done[0].starts_with("applied migration 6"), "{done:?}");
-                scratch.run("DELETE FROM ha_migration WHERE version >= 6").await;
             }
             is_done.store(true, Ordering::Relaxed);
         };

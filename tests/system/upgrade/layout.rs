@@ -51,16 +51,11 @@ async fn a_switch_or_downgrade_that_stopped_after_any_statement_is_migrated_on_m
     let statements = [downgrade(), switch()].concat();
     for count in 1..=statements.len() {
         let context = format!("stopped after {}", statements[count - 1]);
-        // In every other round, the log lists the migration, as it does if 0.7 downgrades a migrated database.
-        if count % 2 == 1 {
-            scratch
-                .run("DELETE FROM ha_migration WHERE version >= 6")
-                .await;
-        }
+        restore(&mut scratch, "0.7").await;
         scratch.run(&statements[..count].join(";")).await;
         let error = Database::open(&scratch.url).await.unwrap_err();
         assert!(
-            matches!(error, StoreError::PendingMigration),
+            matches!(error, StoreError::OlderSchema { .. }),
             "{context}: {error}"
         );
 
@@ -123,7 +118,7 @@ on_each_engine! {
             Database::open(&scratch.url).await.unwrap_err(),
             Database::open_read_only(&scratch.url).await.unwrap_err(),
         ] {
-            assert!(matches!(error, StoreError::PendingMigration), "{error}");
+            assert!(matches!(error, StoreError::OlderSchema { .. }), "{error}");
         }
 
         let done = Database::upgrade(&scratch.url).await.unwrap();

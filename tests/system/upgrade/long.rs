@@ -1,4 +1,4 @@
-//! Rolling upgrades with the real programs of the latest release, built from the git history.
+//! Upgrades with the real programs of the latest release, built from the git history.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::{connection, wait_for_rows};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, releases, run, wait_for};
+use crate::support::{program, releases, run, run_unchecked, wait_for};
 
 /// The directory with one build's programs.
 struct Build(PathBuf);
@@ -66,9 +66,8 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
     wait_for_rows(scratch, query, expected);
 }
 
-/// Runs a collector and an agent of the latest release, and of this build, on one database. Each agent reports to the
-/// collector of the other build.
-fn run_beside_this_build(scratch: &Scratch) {
+/// Migrates the database under a running collector of the latest release, whose agent then reports to this build.
+fn upgrade_to_this_build(scratch: &Scratch) {
     let old = Build::latest_release();
     let new = Build::current();
     let first = Loopback::new();
@@ -78,42 +77,39 @@ fn run_beside_this_build(scratch: &Scratch) {
     let old_collector = old.collector(&first, &lines);
     let new_agent = new.agent(&first, "");
     wait_for_more_readings(&first);
-    let status = run(new
-        .command("compute-ha", &first.path("collector.conf"))
-        .arg("status"));
-    assert!(status.contains("node-1"), "{status}");
 
     let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
-    new_collector.wait_for_log("applied migration 6");
+    new_collector.wait_for_log("applied migration 10");
     let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
+    wait_for_more_readings(&second);
+
+    // The old collector stores nothing any more, which must not make its host look silent.
+    let reason = "SELECT reason FROM ha_host WHERE host = 'node-1'";
+    wait_for_rows(scratch, reason, &["collector_silent"]);
+    old_collector.kill();
+    let refused = run_unchecked(
+        old.command("compute-ha", &first.path("collector.conf"))
+            .arg("status"),
+    );
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(message.contains("install the newer package"), "{message}");
+
+    let _replacement = new.collector(&first, &lines);
+    wait_for_storage(scratch, &["up|shared_secret|1"; 2]);
     for site in [&first, &second] {
         wait_for_more_readings(site);
         assert_eq!(site.refused_messages(), 0);
     }
 
-    assert!(old_collector.terminate().success());
-    old.dbsync(&first, &lines);
-    let _old_collector = old.collector(&first, &lines);
-    wait_for_more_readings(&first);
-    wait_for_storage(scratch, &["up|shared_secret|1"; 2]);
-    let status = run(old
-        .command("compute-ha", &first.path("collector.conf"))
-        .arg("status"));
-    assert!(status.contains("node-2"), "{status}");
-
     // Each host reports to only one collector, and each collector must detect the silence of its own host.
     new_agent.kill();
     old_agent.kill();
     wait_for_rows(scratch, "SELECT state FROM ha_host", &["silent"; 2]);
-    let status = run(old
-        .command("compute-ha", &first.path("collector.conf"))
-        .arg("status"));
-    assert!(status.contains("node-1, node-2 have"), "{status}");
 }
 
 on_each_engine! {
-    async fn the_latest_release_and_this_build_work_together(scratch: Scratch) {
-        run_beside_this_build(&scratch);
+    async fn the_latest_releases_agents_outlast_an_upgrade_and_its_collectors_stop_safely(scratch: Scratch) {
+        upgrade_to_this_build(&scratch);
     }
 }
 

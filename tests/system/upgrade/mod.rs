@@ -8,6 +8,7 @@ mod databases;
 mod decider;
 mod layout;
 mod long;
+mod rounds;
 
 use ha_model::Reading;
 

@@ -25,7 +25,7 @@ pub(super) fn without_kept(
     for reading in readings {
         let alone = slice::from_ref(&reading);
         let may_be_kept = reading.evidence.standing == Standing::Live
-            && !meters::properties(&reading.meter.name).is_unshared;
+            && meters::may_stay_unwritten(&reading.meter.name);
         if may_be_kept && let Some(kind) = known.kind_of_messages(alone, None) {
             if let Some(repeat) = known.decoded_as_repeat(kind, alone, bytes_each, now) {
                 to_store.extend(

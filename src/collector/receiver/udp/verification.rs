@@ -222,6 +222,7 @@ impl<'a> DatagramVerifier<'a> {
             path: frame.path.to_owned(),
             proof,
             layout: kind.layout,
+            poll_part: known.poll_part,
             measurements: dated,
         };
         Some(Repeat { frame, is_urgent })

@@ -27,8 +27,8 @@ const SPREAD_STEP_MICROS: u64 = 5_000_000;
 /// The interval between history samples of an instance whose state does not change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 
-/// How often a collector stores readings that it otherwise only keeps in memory, because they do not change. It equals
-/// the longer sampling period, so that one write serves both purposes.
+/// How often a collector stores an unchanged frame that has a volatile reading, such as a round-trip time. It equals the
+/// longer sampling period, so that one write serves both purposes.
 pub(crate) const CHECKPOINT_MICROS: i64 = INSTANCE_STATE_MICROS;
 
 /// History keeps one reading per meter, resource and period, or every reading if the period is 0.
@@ -58,7 +58,7 @@ pub(crate) struct NewestSample {
 
 /// Whether history needs a reading, judging by when it was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SampleNeed {
+enum SampleNeed {
     /// The meter is not downsampled.
     EveryReading,
     /// The reading's period has no sample yet.
@@ -91,9 +91,17 @@ impl Downsampling {
         self.is_sparse && meters::properties(meter).history == History::Only
     }
 
-    /// Whether history omits some readings that have this polling interval.
-    pub(crate) fn omits_readings(self, interval: Option<i64>) -> bool {
-        self.period(interval).is_some()
+    /// The shortest downsampling period among the meters of a frame with this polling interval. None if history needs
+    /// all of the frame's readings.
+    pub(crate) fn period_of_frame<'m>(
+        self,
+        meters: impl Iterator<Item = &'m str>,
+        interval: Option<i64>,
+    ) -> Option<i64> {
+        let periods: Vec<Self> = meters.map(|meter| self.for_meter(meter)).collect();
+        let omits_any = periods.iter().any(|it| it.period(interval).is_some());
+        let shortest = periods.iter().map(|it| it.period_micros).min();
+        shortest.filter(|_| omits_any)
     }
 
     /// Whether two timestamps of a host lie in different periods.
@@ -136,7 +144,7 @@ impl Downsampling {
     }
 
     /// Whether history lacks a sample of the reading's period. `newest` is the newest sample of the reading's state.
-    pub(crate) fn sample_need(
+    fn sample_need(
         self,
         meter: &str,
         reading: &AgentReading<'_>,

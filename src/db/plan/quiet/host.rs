@@ -8,13 +8,15 @@
 use std::sync::Arc;
 
 use ha_model::{Received, UtcTime};
-use ha_wire::RepeatedFrame;
+use ha_wire::{PollPart, RepeatedFrame};
 
+use super::instance_poll::ArrivingPoll;
 use super::series::{FrameSummary, KeptFrame, Series, Timing};
 use super::state_set::Interruption;
 use super::stored::{NewRegistration, Repeated, StoredReadings};
-use super::watermark::{Registration, RowKey, Watermarks};
+use super::watermark::{Cadence, Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
+use crate::plan::batch::MAX_PATHS;
 use crate::plan::history::downsampling::Downsampling;
 use crate::plan::liveness::listening::is_broker;
 use crate::plan::rows::{AgentReading, ReadingOrder};
@@ -57,8 +59,8 @@ impl Arrival {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DueSamples {
     pub(crate) epoch: i64,
-    /// The frames that began a history period.
-    pub(crate) frames: Vec<Arc<RepeatedFrame>>,
+    /// The frames that began a history period, or that prompt the recording of the sequence numbers.
+    pub(crate) frames: Vec<KeptFrame>,
     /// When the first of them arrived.
     pub(crate) since: i64,
     /// The sequence numbers of all frames that were accounted for since `ha_seen` was last written for them.
@@ -83,11 +85,11 @@ impl DueSamples {
         is_new
     }
 
-    fn add_sample(&mut self, frame: &Arc<RepeatedFrame>, received_at: i64) {
+    fn add_frame(&mut self, kept: &KeptFrame, received_at: i64) {
         if self.frames.is_empty() {
             self.since = received_at;
         }
-        self.frames.push(Arc::clone(frame));
+        self.frames.push(kept.clone());
     }
 }
 
@@ -96,7 +98,9 @@ impl DueSamples {
 pub(super) struct Host {
     /// Sorted by layout.
     series: Vec<Series>,
-    /// The epoch and sequence numbers of the readings from RabbitMQ that were kept and are no samples, until `ha_seen`
+    /// One for each path.
+    arriving_polls: Vec<ArrivingPoll>,
+    /// The epoch and sequence numbers of the readings from RabbitMQ that were kept, until `ha_seen`
     /// has them. Their copies in the history queue need no write.
     kept_from_broker: (i64, SeqSet),
     /// The registrations that record when anything last arrived from the host, one for each path and epoch. Each
@@ -121,19 +125,20 @@ impl Host {
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) {
-        if let Some(series) = self.series_with_original_of(&frame) {
-            series.dropped.copies += frame.measurements.len();
+        let Some(frame) = self.join_instance_poll(frame, to_store) else {
             return;
-        }
+        };
         let Some(series) = find_or_add_series(&mut self.series, &frame, downsampling) else {
             to_store.push(frame);
             return;
         };
-        let ended = series.keep_or_forward(frame, downsampling, pending_max, to_store);
+        let ended = series.keep_or_forward(frame, pending_max, to_store);
         self.ended_registrations.extend(ended);
+        // A sample is left to RabbitMQ's history queue, which outlasts this process. That of an unchanged instance poll is
+        // not, because storing it from there would rewrite each instance's row.
         if is_broker(&series.path)
             && let Some(kept) = series.newest_pending()
-            && !kept.begins_period
+            && (!kept.begins_period || kept.frame.poll_part != PollPart::None)
         {
             let (epoch, seqs) = &mut self.kept_from_broker;
             if *epoch != series.epoch || seqs.size_in_ranges() > MAX_GAPS {
@@ -156,20 +161,62 @@ impl Host {
         to_store.push(forwarded);
     }
 
-    /// If the frame is a redundant copy, returns the series that has received it on another path.
-    ///
-    /// A host with two paths sends each frame about its instances twice. The second copy would only show that its path
-    /// works, so it is redundant if another series on that path already shows this.
-    fn series_with_original_of(&mut self, frame: &RepeatedFrame) -> Option<&mut Series> {
-        let index = position_of(&self.series, frame, |series| series.has_copy_of(frame)).ok()?;
-        let is_path_working = self
-            .series
-            .iter()
-            .any(|series| series.shows_path_works(&frame.path));
-        if !is_path_working {
-            return None;
+    /// Holds the frames of an instance poll back until it is complete, and then returns them as one. Any other frame is
+    /// returned at once.
+    fn join_instance_poll(
+        &mut self,
+        frame: RepeatedFrame,
+        to_store: &mut Vec<RepeatedFrame>,
+    ) -> Option<RepeatedFrame> {
+        if frame.poll_part == PollPart::None {
+            return Some(frame);
         }
-        self.series.get_mut(index)
+        if let Some(poll) = self.arriving_poll(&frame.path)
+            && poll.is_ended_by(&frame)
+        {
+            let earlier = poll.take_frames();
+            self.forward_poll_frames(earlier, to_store);
+        }
+        match self.arriving_poll(&frame.path) {
+            Some(poll) if !poll.must_store(&frame) => poll.add(frame),
+            _ => {
+                self.forward_poll_frames(vec![frame], to_store);
+                None
+            }
+        }
+    }
+
+    /// Finds or adds the poll of a path. None if the host has too many paths.
+    fn arriving_poll(&mut self, path: &str) -> Option<&mut ArrivingPoll> {
+        let polls = &mut self.arriving_polls;
+        if polls.len() < MAX_PATHS && polls.iter().all(|poll| poll.path != path) {
+            polls.reserve_exact(1);
+            polls.push(ArrivingPoll::on(path));
+        }
+        polls.iter_mut().find(|poll| poll.path == path)
+    }
+
+    pub(super) fn arriving_polls(&self) -> &[ArrivingPoll] {
+        &self.arriving_polls
+    }
+
+    /// Takes the waiting frames of a path's instance poll.
+    pub(super) fn take_poll_frames(&mut self, path: &str) -> Vec<RepeatedFrame> {
+        let poll = self.arriving_poll(path);
+        poll.map(ArrivingPoll::take_frames).unwrap_or_default()
+    }
+
+    /// Adds parts of an instance poll to `to_store`, after the kept frames that they supersede.
+    pub(super) fn forward_poll_frames(
+        &mut self,
+        frames: Vec<RepeatedFrame>,
+        to_store: &mut Vec<RepeatedFrame>,
+    ) {
+        let last_readings = frames.last().map(RepeatedFrame::readings);
+        if let Some(interruption) = last_readings.as_deref().and_then(Interruption::by) {
+            self.interrupt(&interruption, to_store);
+        }
+        to_store.extend(frames);
     }
 
     /// Whether this reading came through RabbitMQ's live queue, and needs no write.
@@ -183,6 +230,11 @@ impl Host {
         for series in &mut self.series {
             self.ended_registrations
                 .extend(series.interrupt(by, to_store));
+        }
+        if let Some(observed_at) = by.instances_observed_at
+            && let Some(poll) = self.arriving_poll(&by.path)
+        {
+            to_store.extend(poll.interrupt(observed_at));
         }
     }
 
@@ -214,11 +266,25 @@ impl Host {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.series.is_empty() || !self.path_registrations.is_empty()
+        !self.series.is_empty()
+            || !self.path_registrations.is_empty()
+            || self.arriving_frames().next().is_some()
+    }
+
+    fn arriving_frames(&self) -> impl Iterator<Item = &RepeatedFrame> {
+        self.arriving_polls.iter().flat_map(ArrivingPoll::frames)
     }
 
     pub(super) fn pending_readings(&self) -> usize {
-        self.series.iter().map(Series::pending_readings).sum()
+        let arriving = self.arriving_frames().map(|frame| frame.measurements.len());
+        let kept = self.series.iter().map(Series::pending_readings);
+        kept.chain(arriving).sum()
+    }
+
+    /// The timeout of the host's most frequent series.
+    fn timeout_min(&self) -> i64 {
+        let timeouts = self.series.iter().map(|series| series.timing.timeout);
+        timeouts.min().unwrap_or_default()
     }
 
     /// Moves all kept frames to `to`, to be stored as usual.
@@ -231,6 +297,11 @@ impl Host {
     pub(super) fn into_pending(mut self) -> Vec<RepeatedFrame> {
         let mut frames = Vec::new();
         self.forward_pending(&mut frames);
+        frames.extend(
+            self.arriving_polls
+                .iter_mut()
+                .flat_map(ArrivingPoll::take_frames),
+        );
         frames
     }
 
@@ -249,10 +320,10 @@ impl Host {
         {
             self.due
                 .frames
-                .retain(|frame| seqs_of(frame).ne(seqs_of(&pending)));
+                .retain(|kept| seqs_of(&kept.frame).ne(seqs_of(&pending)));
         }
         self.due.seqs = SeqSet::default();
-        for seq in self.due.frames.iter().flat_map(|frame| seqs_of(frame)) {
+        for seq in self.due.frames.iter().flat_map(|kept| seqs_of(&kept.frame)) {
             self.due.seqs.insert(seq);
         }
     }
@@ -307,6 +378,18 @@ impl Host {
         }
     }
 
+    /// Adds the instance polls that must supply first samples to `to_store`, and deducts those from `budget`.
+    pub(super) fn forward_for_first_samples(
+        &mut self,
+        budget: &mut usize,
+        to_store: &mut Vec<RepeatedFrame>,
+    ) {
+        for series in &mut self.series {
+            self.ended_registrations
+                .extend(series.forward_for_first_samples(budget, to_store));
+        }
+    }
+
     /// Accounts for the kept frames of registered series, and closes the registrations that are over.
     pub(super) fn record_arrivals(
         &mut self,
@@ -315,8 +398,9 @@ impl Host {
         watermarks: &mut Watermarks,
         out: &mut Publication,
     ) {
+        let timeout_min = self.timeout_min();
         for series in &mut self.series {
-            publish_covered_frames(series, clock, &mut self.due, out);
+            publish_covered_frames(series, timeout_min, clock, &mut self.due, out);
             out.dropped.take_from(&mut series.dropped);
             // A frame that is still pending was taken after the base's next checkpoint. The registration then ends, so
             // that the frame is stored and can become the new base.
@@ -352,17 +436,18 @@ impl Host {
     }
 
     /// Registers each series that needs a base and finds one in `readings`, and returns the new registrations. `epoch`
-    /// is the host's current epoch in the database. `watermark` returns the watermark ID for a path and a timeout.
+    /// is the host's current epoch in the database. `watermark` returns the watermark ID for a path and a cadence.
     pub(super) fn register(
         &mut self,
         epoch: Option<i64>,
         readings: &StoredReadings,
         clock: Clock,
-        watermark: &mut impl FnMut(&str, i64) -> Option<i64>,
+        watermark: &mut impl FnMut(&str, Cadence) -> Option<i64>,
         name: &str,
         out: &mut Publication,
     ) -> Vec<NewRegistration> {
         let mut registered = Vec::new();
+        let timeout_min = self.timeout_min();
         for series in self
             .series
             .iter_mut()
@@ -379,7 +464,7 @@ impl Host {
             if !has_found_base {
                 continue;
             }
-            publish_covered_frames(series, clock, &mut self.due, out);
+            publish_covered_frames(series, timeout_min, clock, &mut self.due, out);
             if let Some(registration) = &series.registration {
                 registered.push(NewRegistration {
                     key: registration.key(name),
@@ -399,6 +484,7 @@ impl Host {
         watermarks: &mut Watermarks,
         out: &mut Publication,
     ) {
+        let timeout_min = self.timeout_min();
         for series in &mut self.series {
             if let Some(arrived_at) = series.new_arrival.take()
                 && let Some(registration) = &series.registration
@@ -414,11 +500,12 @@ impl Host {
                 }
             }
         }
-        let overdue: Vec<Registration> = self
-            .path_registrations
-            .extract_if(.., |path| watermarks.is_overdue(path))
-            .collect();
-        for path in overdue {
+        // While the host's most frequent frames are being stored, a slower series records each arrival on its own.
+        let is_over = |path: &mut Registration| {
+            watermarks.is_overdue(path) || watermarks.timeout(path) > Some(timeout_min)
+        };
+        let ended: Vec<Registration> = self.path_registrations.extract_if(.., is_over).collect();
+        for path in ended {
             watermarks.close(name, path, out);
         }
     }
@@ -542,26 +629,25 @@ fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
         .map(|(measurement, _)| measurement.seq)
 }
 
-/// Moves the frames that a series' registration accounts for into the publication.
+/// Moves the frames that a series' registration accounts for into the publication. `timeout_min` is the timeout of the
+/// host's most frequent series.
 fn publish_covered_frames(
     series: &mut Series,
+    timeout_min: i64,
     clock: Clock,
     due: &mut DueSamples,
     out: &mut Publication,
 ) {
     let epoch = series.epoch;
-    let timing = series.timing();
+    let timing = series.timing;
     for kept in series.take_covered_frames(clock) {
-        let KeptFrame {
-            frame,
-            summary,
-            begins_period,
-        } = kept;
-        let is_new = due.add_seqs(epoch, &frame);
-        let received_at = clock.to_database_time(summary.last_arrival);
-        if begins_period && is_new {
-            due.add_sample(&frame, received_at);
+        let is_new = due.add_seqs(epoch, &kept.frame);
+        let received_at = clock.to_database_time(kept.summary.last_arrival);
+        let prompts_recording = kept.prompts_recording && timing.timeout == timeout_min;
+        if is_new && (kept.begins_period || prompts_recording) {
+            due.add_frame(&kept, received_at);
         }
+        let KeptFrame { frame, summary, .. } = kept;
         out.arrivals.push(Arrival {
             frame,
             is_copy: !is_new,

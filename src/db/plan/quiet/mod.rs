@@ -1,6 +1,6 @@
 //! Keeps unchanged frames in memory, and decides which few rows account for them.
 //!
-//! A *series* is one kind of frame of one host, on one path. Once it has repeated itself for a few seconds, the
+//! A *series* is one kind of frame of one host, on one path; an instance poll counts as one frame. Once it has repeated itself for a few seconds, the
 //! collector looks for a frame of the series that is the stored current state, its *base*. It registers the base's
 //! sequence numbers in `ha_steady`, and stops storing the series. One row of `ha_watermark` then records when all
 //! series of a path last arrived.
@@ -29,6 +29,7 @@
 //! Pure: no I/O and no clock.
 
 mod host;
+mod instance_poll;
 mod series;
 mod state_set;
 mod stored;
@@ -42,11 +43,12 @@ use ha_wire::RepeatedFrame;
 
 use self::host::Host;
 pub(crate) use self::host::{Arrival, DueSamples};
+use self::instance_poll::{IncompletePoll, split_polls};
 pub(crate) use self::state_set::Interruption;
 pub(crate) use self::stored::{
     Repeated, StoredHost, StoredReadings, StoredRegistration, repeats_of,
 };
-use self::watermark::Watermarks;
+use self::watermark::{Cadence, Watermarks};
 pub(crate) use self::watermark::{RegistrationRow, RowKey, Watermark, WatermarkState};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
@@ -97,7 +99,7 @@ impl Clock {
 /// The numbers of readings that were neither stored nor accounted for.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dropped {
-    /// Readings that had already arrived on another path.
+    /// Readings of incomplete instance polls that only repeated a complete one.
     pub(crate) copies: usize,
     /// Readings that were dropped because the database did not keep up, and that a later frame repeats.
     pub(crate) repeats: usize,
@@ -120,7 +122,7 @@ pub(crate) struct Publication {
     pub(crate) rows: Vec<RegistrationRow>,
     /// The watermarks that are new or have advanced.
     pub(crate) watermarks: Vec<Watermark>,
-    pub(crate) has_new_watermark: bool,
+    pub(crate) new_watermarks: Vec<Watermark>,
     /// The frames that the rows account for.
     pub(crate) arrivals: Vec<Arrival>,
     pub(crate) dropped: Dropped,
@@ -137,7 +139,7 @@ enum Input {
 ///
 /// The receiver calls [`Self::keep_or_forward`] for each frame. About once a second, the writer runs a publication:
 ///
-/// 1. [`Self::pause`] freezes the series.
+/// 1. [`Self::pause`] freezes the series, and [`Self::end_incomplete_poll`] disposes of the remains of instance polls.
 /// 2. [`Self::record_arrivals`] accounts for the pending frames of the registered series.
 /// 3. [`Self::register`] registers the series that have found a base.
 /// 4. [`Self::advance_watermarks`] computes the remaining rows to write.
@@ -203,7 +205,7 @@ impl QuietFrames {
         let series_before = host.series_count();
         host.keep_or_forward(frame, downsampling, pending_max, &mut to_store);
         self.series_count += host.series_count() - series_before;
-        to_store
+        split_polls(to_store)
     }
 
     /// Handles a frame that is stored without passing through [`Self::keep_or_forward`], such as one that reports a
@@ -218,7 +220,7 @@ impl QuietFrames {
         } else if let Some(host) = self.hosts.get_mut(&by.reporter) {
             host.interrupt(&by, &mut to_store);
         }
-        to_store
+        split_polls(to_store)
     }
 }
 
@@ -227,6 +229,37 @@ impl QuietFrames {
     /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.
     pub(crate) fn pause(&mut self) {
         self.paused_inputs.get_or_insert_default();
+    }
+
+    /// The instance polls whose remaining frames are overdue.
+    pub(crate) fn incomplete_polls(&self, clock: Clock) -> Vec<IncompletePoll> {
+        let now = if self.is_closing {
+            i64::MAX
+        } else {
+            clock.now - clock.ahead
+        };
+        let polls = self.hosts.values().flat_map(Host::arriving_polls);
+        polls.filter_map(|poll| poll.overdue(now)).collect()
+    }
+
+    /// Drops the frames of such a poll if they are redundant, and otherwise has them stored.
+    pub(crate) fn end_incomplete_poll(&mut self, poll: &IncompletePoll, is_redundant: bool) {
+        let Some(host) = self.hosts.get_mut(&poll.reporter) else {
+            return;
+        };
+        let frames = host.take_poll_frames(&poll.path);
+        if is_redundant {
+            self.dropped.copies += poll.readings.len();
+        } else {
+            host.forward_poll_frames(frames, &mut self.frames_to_store);
+        }
+    }
+
+    /// Has instance polls stored whose first history samples were deferred, until they exceed `budget`.
+    pub(crate) fn forward_for_first_samples(&mut self, mut budget: usize) {
+        for host in self.hosts.values_mut() {
+            host.forward_for_first_samples(&mut budget, &mut self.frames_to_store);
+        }
     }
 
     /// Accounts for the kept frames of registered series, and ends the registrations that are over. Returns the hosts
@@ -259,7 +292,7 @@ impl QuietFrames {
             return Vec::new();
         };
         let mut watermark =
-            |path: &str, timeout| self.watermarks.find_or_add(path, timeout, &mut *new_id);
+            |path: &str, cadence: Cadence| self.watermarks.find_or_add(path, cadence, &mut *new_id);
         let registered = host.register(stored.epoch, readings, clock, &mut watermark, name, out);
         stored.obsolete_registrations(readings, &registered, clock.now)
     }
@@ -275,8 +308,7 @@ impl QuietFrames {
             host.registrations()
                 .map(move |registration| (name.as_str(), registration))
         });
-        self.watermarks
-            .publish(registrations.collect(), clock.now, out);
+        self.watermarks.publish(registrations, clock.now, out);
     }
 
     /// The hosts whose kept frames include a history sample, or whose sequence numbers must be recorded.
@@ -332,7 +364,7 @@ impl QuietFrames {
 
     /// Takes the frames that must be stored after all.
     pub(crate) fn take_frames_to_store(&mut self) -> Vec<RepeatedFrame> {
-        std::mem::take(&mut self.frames_to_store)
+        split_polls(std::mem::take(&mut self.frames_to_store))
     }
 
     /// Announces the last publication before the collector stops. That publication records the sequence numbers of all
@@ -462,6 +494,8 @@ impl QuietFrames {
         };
         host.followed_watermarks(reading.order.epoch)
             .filter_map(|id| self.watermarks.get(id))
-            .any(|watermark| watermark.path == path && watermark.timeout < reading.timeout_micros)
+            .any(|watermark| {
+                watermark.path == path && watermark.cadence.timeout < reading.timeout_micros
+            })
     }
 }

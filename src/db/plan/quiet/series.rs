@@ -4,8 +4,8 @@
 //! A *run* is a stretch of a series in which the values stay the same and every frame arrives in time.
 //!
 //! The first frames of a run are stored as usual. The series then looks for a base, registers it in `ha_steady`, and
-//! keeps later frames in memory. Each publication records only that those frames arrived. At each *checkpoint*, every
-//! ten minutes, the registration ends and a frame is stored again, to become the next base.
+//! keeps later frames in memory. Each publication records only that those frames arrived. A series with a volatile
+//! reading has a *checkpoint* every ten minutes: the registration ends, and a frame is stored to become the next base.
 //!
 //! Pure: no I/O and no clock.
 
@@ -16,21 +16,27 @@ use std::sync::Arc;
 use std::vec::Drain;
 
 use ha_model::{Received, meters};
-use ha_wire::RepeatedFrame;
+use ha_wire::{PollPart, RepeatedFrame};
 
 use super::state_set::{Interruption, StateSet};
 use super::stored::{Repeated, StoredReadings};
-use super::watermark::Registration;
+use super::watermark::{Cadence, Registration};
 use super::{Clock, Dropped, WHOLE_PATH_SEQ};
 use crate::plan::history::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
-use crate::plan::rounds;
-use crate::plan::rows::{self, ReadingOrder};
+use crate::plan::rows::{self, ReadingOrder, Row};
 
 /// Frames are stored as usual until their run has lasted this long and has had [`SETTLED_REPEATS`] repeats. The polls
 /// that confirm a failure are therefore stored exactly, and at once.
 const SETTLED_MICROS: i64 = 3_000_000;
 /// How often a run's first frame must be repeated before frames are kept in memory; see [`SETTLED_MICROS`].
 const SETTLED_REPEATS: i64 = 3;
+
+/// Instance polls that arrive within the same span of this length in each polling interval share a watermark. A poll that
+/// is off its schedule by more than half of it begins a new run.
+const PHASE_MICROS: i64 = 3_000_000;
+
+/// How many instance polls of a series are kept while the database is unavailable. Each takes tens of kilobytes.
+const PENDING_POLLS_MAX: usize = 2;
 
 /// How many of the latest frames are remembered as possible bases.
 const RECENT_FRAMES: usize = 8;
@@ -59,7 +65,7 @@ const THINNED_RUNS: usize = 8;
 const IDLE_RETENTION_MICROS: i64 = 200_000_000;
 
 /// The polling interval and the timeout of a frame's readings.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Timing {
     /// The polling interval in microseconds, if the readings declare one.
     pub(super) interval: Option<i64>,
@@ -70,46 +76,30 @@ pub(super) struct Timing {
 /// What all frames of a series have in common.
 #[derive(Debug)]
 struct Shape {
-    timing: Timing,
+    /// The shortest downsampling period of the frame's meters.
+    history_period: i64,
     /// For each reading, whether its value differs in every poll without meaning a change.
     is_volatile: Box<[bool]>,
 }
 
 impl Shape {
     /// None if frames of this kind must always be stored.
-    fn of(
-        frame: &RepeatedFrame,
-        readings: &[Received],
-        downsampling: Downsampling,
-    ) -> Option<Self> {
-        let messages: Vec<&Received> = readings.iter().collect();
-        let mut ignored_refusals = Vec::new();
-        let rows = rows::rows_of(&messages, &mut ignored_refusals);
-        let first = rows.first()?.live()?;
+    fn of(frame: &RepeatedFrame, rows: &[Row<'_>], downsampling: Downsampling) -> Option<Self> {
+        let interval = rows.first()?.live()?.interval;
+        let names = || rows.iter().map(|row| row.received.meter.name.as_str());
         let are_all_valid = rows.len() == frame.measurements.len();
-        // The series has one timing, so all readings must declare the same interval. Meters that never share a row of
-        // `ha_round`, such as those about instances, and an agent's shutdown are always stored.
-        let may_all_stay_in_memory = rows.iter().all(|row| {
-            let meter = &row.received.meter.name;
-            let has_same_interval = row
-                .live()
-                .is_some_and(|reading| reading.interval == first.interval);
-            has_same_interval && rounds::may_share(meter) && *meter != meters::SHUTDOWN.name
+        // The series has one timing, so all readings must declare the same interval.
+        let has_one_interval = rows.iter().all(|row| {
+            row.live()
+                .is_some_and(|reading| reading.interval == interval)
         });
-        // Without downsampling, history needs every reading anyway.
-        let is_downsampled = downsampling.omits_readings(first.interval);
-        let can_be_kept = are_all_valid && may_all_stay_in_memory && is_downsampled;
-        if !can_be_kept {
+        if !are_all_valid || !has_one_interval || !names().all(meters::may_stay_unwritten) {
             return None;
         }
         Some(Shape {
-            timing: Timing {
-                interval: first.interval,
-                timeout: first.timeout_micros,
-            },
-            is_volatile: readings
-                .iter()
-                .map(|reading| meters::properties(&reading.meter.name).is_volatile)
+            history_period: downsampling.period_of_frame(names(), interval)?,
+            is_volatile: names()
+                .map(|meter| meters::properties(meter).is_volatile)
                 .collect(),
         })
     }
@@ -149,13 +139,13 @@ pub(super) struct FrameSummary {
     index_in_run: i64,
     /// The number of the period of [`SEARCH_PERIOD_MICROS`] in which the frame was taken.
     search_period: i64,
-    /// The number of the period of [`CHECKPOINT_MICROS`] in which the frame was taken.
+    /// The number of the period of [`CHECKPOINT_MICROS`] in which the frame was taken; 0 in a series without checkpoints.
     checkpoint_period: i64,
 }
 
 impl FrameSummary {
     /// Summarises a frame. Returns None if it is empty, or if a registration could not hold its sequence numbers.
-    fn of(frame: &RepeatedFrame) -> Option<Self> {
+    fn of(frame: &RepeatedFrame, shape: &Shape) -> Option<Self> {
         let measurements = || {
             frame
                 .measurements
@@ -185,7 +175,11 @@ impl FrameSummary {
             last_arrival: arrivals().max()?,
             index_in_run: 0,
             search_period: period_number(SEARCH_PERIOD_MICROS),
-            checkpoint_period: period_number(CHECKPOINT_MICROS),
+            checkpoint_period: if shape.is_volatile.contains(&true) {
+                period_number(CHECKPOINT_MICROS)
+            } else {
+                0
+            },
         })
     }
 
@@ -201,13 +195,16 @@ impl FrameSummary {
 
 /// A frame that is kept in memory.
 #[derive(Debug, Clone)]
-pub(super) struct KeptFrame {
-    pub(super) frame: Arc<RepeatedFrame>,
+pub(crate) struct KeptFrame {
+    pub(crate) frame: Arc<RepeatedFrame>,
     pub(super) summary: FrameSummary,
-    /// Whether this is the first frame of a new downsampling period or of a new period of [`SEARCH_PERIOD_MICROS`].
-    /// Such a frame may be due as a history sample, and prompts the recording of the kept frames' sequence numbers in
-    /// `ha_seen`.
-    pub(super) begins_period: bool,
+    /// The timestamp of the frame before it in its run.
+    pub(crate) previous_at: i64,
+    /// Whether this is the first frame of a downsampling period, so that it may be due as a history sample.
+    pub(crate) begins_period: bool,
+    /// Whether this is the first frame of a period of [`SEARCH_PERIOD_MICROS`]. In a host's most frequent series, such a
+    /// frame prompts the recording of the kept frames' sequence numbers in `ha_seen`.
+    pub(super) prompts_recording: bool,
 }
 
 /// Records that a run arrived without a gap, although some of its frames were dropped because too many were waiting for
@@ -245,6 +242,8 @@ struct Run {
     values_hash: u64,
     /// When the first frame arrived, by this machine's clock.
     began_at: i64,
+    /// The first frame's timestamp.
+    first_observed_at: i64,
     /// The host's clock offset at the first frame.
     clock_offset: i64,
     /// The latest frames, oldest first, and at most [`RECENT_FRAMES`] of them.
@@ -265,6 +264,7 @@ impl Run {
         Run {
             values_hash,
             began_at: first.first_arrival,
+            first_observed_at: first.observed_at,
             clock_offset: first.clock_offset(),
             recent: VecDeque::from([first]),
             base: None,
@@ -283,19 +283,20 @@ pub(super) struct Series {
     pub(super) path: String,
     /// Identifies the agent process that sends the frames. Each start of an agent begins a new epoch.
     pub(super) epoch: i64,
+    pub(super) timing: Timing,
     /// None if the frames of this series must always be stored.
     shape: Option<Shape>,
     /// The states that the frames report.
     states: StateSet,
-    /// Whether the frames are of a kind that is stored reading by reading, such as the states of a host's instances.
-    is_of_instances: bool,
+    /// Whether each frame is a whole instance poll.
+    is_instance_poll: bool,
+    /// Whether the base is an instance poll for which a large fleet's start has deferred some first samples.
+    lacks_first_samples: bool,
     run: Run,
     /// The latest ranges of frames that were forwarded with some frames dropped, newest first.
     thinned_runs: VecDeque<ThinnedRun>,
     /// The latest frames that began a history period, newest first.
     period_starts: VecDeque<FrameSummary>,
-    /// The first sequence number of the latest frame.
-    latest_seq: Option<i64>,
     /// When the latest frame arrived, changed or not, by this machine's clock.
     seen_at: i64,
     /// The series' record in `ha_steady`. None until a base is found, and again after the registration has ended.
@@ -317,24 +318,28 @@ impl Series {
     pub(super) fn new(frame: &RepeatedFrame, downsampling: Downsampling) -> Self {
         let epoch = i64::try_from(frame.epoch).ok();
         let readings = frame.readings();
-        let shape = if epoch.is_some() {
-            Shape::of(frame, &readings, downsampling)
-        } else {
-            None
-        };
+        let messages: Vec<&Received> = readings.iter().collect();
+        let mut ignored_refusals = Vec::new();
+        let rows = rows::rows_of(&messages, &mut ignored_refusals);
+        let timing = rows.first().and_then(Row::live).map(|first| Timing {
+            interval: first.interval,
+            timeout: first.timeout_micros,
+        });
         Series {
             layout: frame.layout,
             path: frame.path.clone(),
             epoch: epoch.unwrap_or_default(),
-            shape,
-            is_of_instances: !readings
-                .iter()
-                .any(|reading| rounds::may_share(&reading.meter.name)),
+            timing: timing.unwrap_or(Timing {
+                interval: None,
+                timeout: i64::MAX,
+            }),
+            shape: epoch.and_then(|_| Shape::of(frame, &rows, downsampling)),
+            is_instance_poll: frame.poll_part != PollPart::None,
+            lacks_first_samples: false,
             states: StateSet::of(&readings),
             run: Run::default(),
             thinned_runs: VecDeque::new(),
             period_starts: VecDeque::new(),
-            latest_seq: None,
             seen_at: 0,
             registration: None,
             new_arrival: None,
@@ -345,49 +350,19 @@ impl Series {
         }
     }
 
-    pub(super) fn timing(&self) -> Timing {
-        self.shape
-            .as_ref()
-            .map(|shape| shape.timing)
-            .unwrap_or_default()
-    }
-
-    /// Whether the frame is about instances, and this series has passed on the same readings from another path.
-    pub(super) fn has_copy_of(&self, frame: &RepeatedFrame) -> bool {
-        if !self.is_of_instances {
-            return false;
-        }
-        let is_same_kind =
-            self.layout == frame.layout && u64::try_from(self.epoch) == Ok(frame.epoch);
-        is_same_kind
-            && self.path != frame.path
-            && FrameSummary::of(frame)
-                .is_some_and(|summary| Some(summary.first_seq) == self.latest_seq)
-    }
-
-    /// Whether this series uses `path`, and its frames can be kept in memory. Their arrivals already show that the path
-    /// works, so a redundant copy of another frame is not needed to show it.
-    pub(super) fn shows_path_works(&self, path: &str) -> bool {
-        self.shape.is_some() && self.path == path
-    }
-
     /// Adds a frame to `pending`, which holds at most `pending_max`, or forwards it to `to_store`. If the frame begins
     /// a new run, returns the old run's registration, which the caller must close.
     pub(super) fn keep_or_forward(
         &mut self,
         frame: RepeatedFrame,
-        downsampling: Downsampling,
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
-        let summary = FrameSummary::of(&frame);
-        self.latest_seq = summary.map(|summary| summary.first_seq);
-        let Some(summary) = summary else {
-            to_store.push(frame);
-            return None;
-        };
-        self.seen_at = summary.first_arrival;
-        let Some(shape) = &self.shape else {
+        if let Some((_, arrived_at)) = frame.measurements.first() {
+            self.seen_at = arrived_at.unix_micros();
+        }
+        let summarize = |shape| Some((shape, FrameSummary::of(&frame, shape)?));
+        let Some((shape, summary)) = self.shape.as_ref().and_then(summarize) else {
             to_store.push(frame);
             return None;
         };
@@ -404,14 +379,19 @@ impl Series {
         if let Some(previous) = previous
             && self.continues_run(&summary, values_hash, &previous)
         {
-            self.add_repeat(
-                frame,
-                summary,
-                &previous,
-                downsampling,
-                pending_max,
-                to_store,
-            );
+            let period =
+                |at| downsampling::period_number(&frame.reporter, at, shape.history_period);
+            let kept = KeptFrame {
+                previous_at: previous.observed_at,
+                begins_period: period(previous.observed_at) != period(summary.observed_at),
+                prompts_recording: summary.search_period != previous.search_period,
+                summary: FrameSummary {
+                    index_in_run: previous.index_in_run + 1,
+                    ..summary
+                },
+                frame: Arc::new(frame),
+            };
+            self.add_repeat(kept, pending_max, to_store);
             return None;
         }
 
@@ -422,36 +402,26 @@ impl Series {
         self.registration.take()
     }
 
-    /// Adds an unchanged frame to the current run, after the frame `previous`.
+    /// Adds an unchanged frame to the current run.
     fn add_repeat(
         &mut self,
-        frame: RepeatedFrame,
-        mut summary: FrameSummary,
-        previous: &FrameSummary,
-        downsampling: Downsampling,
+        kept: KeptFrame,
         pending_max: usize,
         to_store: &mut Vec<RepeatedFrame>,
     ) {
-        summary.index_in_run = previous.index_in_run + 1;
-        let begins_period = summary.search_period != previous.search_period
-            || downsampling.differ_in_period(
-                &frame.reporter,
-                previous.observed_at,
-                summary.observed_at,
-            );
-        self.remember_frame(summary, begins_period);
+        self.remember_frame(kept.summary, kept.begins_period);
         // Keep the frame if the next publication can account for it, through an existing registration or a new one.
         if self.registration.is_some() || self.may_look_for_base() {
-            self.make_room(pending_max);
-            self.pending.push(KeptFrame {
-                frame: Arc::new(frame),
-                summary,
-                begins_period,
+            self.make_room(if self.is_instance_poll {
+                PENDING_POLLS_MAX
+            } else {
+                pending_max
             });
+            self.pending.push(kept);
         } else {
             self.forward_pending(to_store);
-            to_store.push(frame);
-            self.run.last_forwarded = Some(summary);
+            self.run.last_forwarded = Some(kept.summary);
+            to_store.push(Arc::unwrap_or_clone(kept.frame));
         }
     }
 
@@ -469,8 +439,23 @@ impl Series {
         let is_clock_steady =
             (summary.clock_offset() - self.run.clock_offset).abs() <= CLOCK_STEP_MICROS;
         // The gap may be slightly negative, because arrival times are only compared to within `SAME_ARRIVAL_MICROS`.
-        let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing().timeout;
-        is_clock_steady && allowed_gap.contains(&(summary.last_arrival - latest.first_arrival))
+        let allowed_gap = -SAME_ARRIVAL_MICROS..=self.timing.timeout;
+        let is_in_time = allowed_gap.contains(&(summary.last_arrival - latest.first_arrival));
+        is_clock_steady && is_in_time && self.is_on_schedule(summary)
+    }
+
+    /// The polling interval, if the frames are instance polls.
+    fn instance_poll_interval(&self) -> Option<i64> {
+        let interval = self.timing.interval.filter(|_| self.is_instance_poll)?;
+        Some(interval.max(1))
+    }
+
+    /// Whether an instance poll was taken a whole number of intervals after the first of its run. Other frames always are.
+    fn is_on_schedule(&self, summary: &FrameSummary) -> bool {
+        self.instance_poll_interval().is_none_or(|interval| {
+            let late = (summary.observed_at - self.run.first_observed_at).rem_euclid(interval);
+            late.min(interval - late) <= PHASE_MICROS / 2
+        })
     }
 
     /// Remembers a frame as a possible base and, if it begins a period, as that period's sample.
@@ -504,19 +489,22 @@ impl Series {
             path: self.path.clone(),
             order: self.order(summary.first_seq),
             states: self.states.clone(),
+            // The frames of a whole poll have all arrived.
+            instances_observed_at: None,
         })
     }
 
-    /// Ends the run if the frame `by` is newer, came over the same path and reports one of this series' states. The
-    /// kept frames are then added to `to_store`. Returns the ended registration.
+    /// Ends the run if the frame `by` is newer, came over the same path and reports one of this series' states. News of
+    /// any instance ends a run of instance polls. The kept frames are then added to `to_store`. Returns the ended registration.
     pub(super) fn interrupt(
         &mut self,
         by: &Interruption,
         to_store: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
         let latest = self.order(self.run.recent.back()?.last_seq);
-        let is_superseded =
-            by.order > latest && by.path == self.path && self.states.overlaps(&by.states);
+        let has_news = self.states.overlaps(&by.states)
+            || (self.is_instance_poll && by.instances_observed_at.is_some());
+        let is_superseded = by.order > latest && by.path == self.path && has_news;
         if !is_superseded {
             return None;
         }
@@ -561,7 +549,13 @@ impl Series {
         let Some(latest) = self.run.recent.back() else {
             return false;
         };
-        let is_settled = latest.index_in_run >= SETTLED_REPEATS
+        // No failure is confirmed by counting instance polls, and storing one is expensive.
+        let repeats_min = if self.is_instance_poll {
+            1
+        } else {
+            SETTLED_REPEATS
+        };
+        let is_settled = latest.index_in_run >= repeats_min
             && latest.first_arrival - self.run.began_at >= SETTLED_MICROS;
         let has_searches_left = self.base_searches.made_in(latest.search_period) < SEARCHES_MAX;
         is_settled && has_searches_left && !self.run.is_interrupted
@@ -570,7 +564,7 @@ impl Series {
     /// Whether the series should look for a base now. It must lack a registration, be settled, and either have received
     /// a frame within its timeout or still have pending frames.
     pub(super) fn wants_base(&self, clock: Clock) -> bool {
-        let has_recent_frame = self.idle_micros(clock) <= self.timing().timeout;
+        let has_recent_frame = self.idle_micros(clock) <= self.timing.timeout;
         let is_active = has_recent_frame || !self.pending.is_empty();
         self.registration.is_none() && is_active && self.may_look_for_base()
     }
@@ -579,13 +573,13 @@ impl Series {
     /// counts as one search for a base.
     ///
     /// `stored` has the host's current readings in the database, and is None if the database has another epoch as the
-    /// host's current one. `watermark` returns the ID of the watermark for a path and a timeout, or None if the
+    /// host's current one. `watermark` returns the ID of the watermark for a path and a cadence, or None if the
     /// collector has too many watermarks.
     pub(super) fn register(
         &mut self,
         stored: Option<&StoredReadings>,
         clock: Clock,
-        watermark: impl FnOnce(&str, i64) -> Option<i64>,
+        watermark: impl FnOnce(&str, Cadence) -> Option<i64>,
     ) -> bool {
         let Some(&latest) = self.run.recent.back() else {
             return false;
@@ -597,13 +591,36 @@ impl Series {
         let Some(base) = self.find_base(stored, &latest, clock) else {
             return false;
         };
-        let Some(id) = watermark(&self.path, self.timing().timeout) else {
+        let phase = |interval| base.last_arrival.rem_euclid(interval) / PHASE_MICROS;
+        let cadence = Cadence {
+            timeout: self.timing.timeout,
+            phase: self.instance_poll_interval().map(phase),
+        };
+        let Some(id) = watermark(&self.path, cadence) else {
             return false;
         };
+        self.lacks_first_samples = self.is_instance_poll
+            && stored.newest_unsampled_instance >= Some(self.order(base.first_seq));
         self.run.base = Some(base);
         self.registration = Some(Registration::of_base(id, self.epoch, base.seqs()));
         self.advance_registration_to(latest, clock);
         true
+    }
+
+    /// Ends the registration, and adds the pending poll to `to_store`, if its instances still lack their first samples and
+    /// `budget` has room for some. Only a stored poll can record them.
+    pub(super) fn forward_for_first_samples(
+        &mut self,
+        budget: &mut usize,
+        to_store: &mut Vec<RepeatedFrame>,
+    ) -> Option<Registration> {
+        let readings = self.pending_readings();
+        if !self.lacks_first_samples || readings == 0 || *budget == 0 {
+            return None;
+        }
+        *budget = budget.saturating_sub(readings);
+        self.forward_pending(to_store);
+        self.registration.take()
     }
 
     /// Finds a frame of this run whose readings are all the stored current state.
@@ -619,9 +636,13 @@ impl Series {
             let plausible = summary.first_arrival - SAME_ARRIVAL_MICROS
                 ..=summary.last_arrival + SAME_ARRIVAL_MICROS;
             summary.seqs().all(|seq| {
-                let arrival = stored.get(&self.order(seq));
+                let arrival = stored.arrivals.get(&self.order(seq));
                 arrival.is_some_and(|at| plausible.contains(&(at - clock.ahead)))
             })
+        };
+        // An instance that was reported after a poll would stay listed for as long as that poll is repeated.
+        let is_outdated = |summary: &FrameSummary| {
+            self.is_instance_poll && stored.newest_instance > Some(self.order(summary.last_seq))
         };
         let pending = self.pending.iter().map(|kept| &kept.summary);
         let mut candidates = self
@@ -636,6 +657,7 @@ impl Series {
             .find(|summary| {
                 summary.is_consecutive
                     && summary.checkpoint_period == latest.checkpoint_period
+                    && !is_outdated(summary)
                     && is_stored(summary)
             })
             .copied()

@@ -4,7 +4,7 @@
 
 use std::hash::BuildHasher as _;
 
-use ha_model::Received;
+use ha_model::{Received, UtcTime, meters};
 
 use crate::plan::rows::ReadingOrder;
 
@@ -42,6 +42,8 @@ pub(crate) struct Interruption {
     pub(super) path: String,
     pub(super) order: ReadingOrder,
     pub(super) states: StateSet,
+    /// The timestamp of the frame's part of an instance poll, if it has one.
+    pub(super) instances_observed_at: Option<UtcTime>,
 }
 
 impl Interruption {
@@ -58,6 +60,10 @@ impl Interruption {
                 seq: identity.seq.try_into().ok()?,
             },
             states: StateSet::of(readings),
+            instances_observed_at: readings
+                .iter()
+                .rfind(|reading| meters::is_of_instance_poll(&reading.meter.name))
+                .and_then(|reading| reading.timestamp),
         })
     }
 }

@@ -21,8 +21,16 @@ const STOPPED_MICROS: i64 = 2_000_000;
 /// How far a reading's arrival may be from its timestamp plus the host's stored clock offset.
 const ARRIVAL_JITTER_MICROS: i64 = 250_000;
 
-/// The arrival of each reading that is a host's stored current state.
-pub(crate) type StoredReadings = BTreeMap<ReadingOrder, i64>;
+/// The readings that are a host's stored current state.
+#[derive(Debug, Default)]
+pub(crate) struct StoredReadings {
+    /// When each of them arrived.
+    pub(crate) arrivals: BTreeMap<ReadingOrder, i64>,
+    /// The newest of them that reports an instance's state.
+    pub(crate) newest_instance: Option<ReadingOrder>,
+    /// The newest of them whose instance has no history sample yet.
+    pub(crate) newest_unsampled_instance: Option<ReadingOrder>,
+}
 
 /// A registration in `ha_steady`, with its watermark applied.
 #[derive(Debug, Clone)]
@@ -72,7 +80,7 @@ impl StoredRegistration {
             epoch,
             seq: self.last_seq.max(first_seq),
         };
-        readings.range(first..=last).next().is_some()
+        readings.arrivals.range(first..=last).next().is_some()
     }
 
     /// The frame's polling interval. Only its timeout is stored, so the interval is taken from `reading` if that has
@@ -242,6 +250,8 @@ impl Repeated {
         let polls_before_next = (self.polls - self.polls_from(next, interval)).max(0);
         state.run.received_at = state.run.received_at.max(last_repeat_at);
         state.run.rounds += polls_before_next;
+        // Only complete instance polls are repeated.
+        state.confirmed_at = state.confirmed_at.map(|at| at.max(last_repeat_at));
 
         // The history periods that the repeats covered already have their samples, so advance the time of the newest
         // sample. Half an interval is subtracted, so that jitter cannot make a period appear sampled that is not.

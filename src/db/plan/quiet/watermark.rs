@@ -1,19 +1,20 @@
 //! Computes the watermarks, and which registrations follow them.
 //!
 //! A registration covers either the repeats of a base, or anything at all from a host on a path. One row of
-//! `ha_watermark` holds the last arrival time for all registrations with the same path and timeout. A registration
+//! `ha_watermark` holds the last arrival time for all registrations with the same path and [`Cadence`]. A registration
 //! whose frames arrive on time *follows* the watermark: its rows have no arrival time of their own, so one write per
 //! publication keeps all such hosts current. A late registration gets its own arrival time until it is on time again.
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::{BLOCK_READINGS, INTERVALS_PER_TIMEOUT, PATH_BLOCK, Publication, WHOLE_PATH_SEQ};
 
-/// The maximum number of watermarks of one collector, which needs one for each path and timeout. Further series are
+/// The maximum number of watermarks of one collector, which needs one for each path and cadence. Further series are
 /// stored as usual.
-const WATERMARKS_MAX: usize = 64;
+const WATERMARKS_MAX: usize = 256;
 
 /// How long a frame may still be queued after its arrival. Lateness is measured from the newest known arrival instead
 /// of the current time, so that a queued frame does not make its host late. That reference time lags the current time
@@ -40,13 +41,22 @@ pub(crate) struct Bounds {
     pub(crate) polls: i64,
 }
 
-/// A row of `ha_watermark`.
+/// When the frames of a series arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Cadence {
+    /// How long each reading remains valid, in microseconds.
+    pub(crate) timeout: i64,
+    /// For instance polls, the part of the polling interval in which they arrive. A watermark is as old as its oldest
+    /// arrival, and the decider compares the time of a poll with migrations, so only simultaneous polls share one.
+    pub(super) phase: Option<i64>,
+}
+
+/// A row of `ha_watermark`, and its row of `ha_watermark_path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Watermark {
     pub(crate) id: i64,
     pub(crate) path: String,
-    /// How long each reading on this watermark remains valid, in microseconds.
-    pub(crate) timeout: i64,
+    pub(crate) cadence: Cadence,
     /// None until the row is written.
     pub(crate) bounds: Option<Bounds>,
     /// The number of open rows in `ha_steady`.
@@ -242,26 +252,26 @@ impl Registration {
     }
 }
 
-/// The watermarks of one collector.
+/// The watermarks of one collector, by ID.
 #[derive(Debug, Default)]
-pub(super) struct Watermarks(Vec<Watermark>);
+pub(super) struct Watermarks(BTreeMap<i64, Watermark>);
 
 impl Watermarks {
     pub(super) fn get(&self, id: i64) -> Option<&Watermark> {
-        self.0.iter().find(|watermark| watermark.id == id)
+        self.0.get(&id)
     }
 
-    /// The ID of the watermark for a path and timeout, which is added if it is new. None if there would be too many.
+    /// The ID of the watermark for a path and cadence, which is added if it is new. None if there would be too many.
     pub(super) fn find_or_add(
         &mut self,
         path: &str,
-        timeout: i64,
+        cadence: Cadence,
         new_id: impl FnOnce() -> i64,
     ) -> Option<i64> {
         let known = self
             .0
-            .iter()
-            .find(|watermark| watermark.path == path && watermark.timeout == timeout);
+            .values()
+            .find(|watermark| watermark.path == path && watermark.cadence == cadence);
         if let Some(known) = known {
             return Some(known.id);
         }
@@ -269,14 +279,17 @@ impl Watermarks {
             return None;
         }
         let id = new_id();
-        self.0.push(Watermark {
+        self.0.insert(
             id,
-            path: path.to_owned(),
-            timeout,
-            bounds: None,
-            open_rows: 0,
-            reference_time: 0,
-        });
+            Watermark {
+                id,
+                path: path.to_owned(),
+                cadence,
+                bounds: None,
+                open_rows: 0,
+                reference_time: 0,
+            },
+        );
         Some(id)
     }
 
@@ -290,13 +303,13 @@ impl Watermarks {
 
     pub(super) fn timeout(&self, registration: &Registration) -> Option<i64> {
         self.get(registration.watermark)
-            .map(|watermark| watermark.timeout)
+            .map(|watermark| watermark.cadence.timeout)
     }
 
     /// Describes the watermarks that have been written.
     pub(super) fn written_states(&self) -> Vec<WatermarkState> {
         self.0
-            .iter()
+            .values()
             .filter_map(|watermark| {
                 Some(WatermarkState {
                     id: watermark.id,
@@ -312,13 +325,12 @@ impl Watermarks {
         let Some(watermark) = self.get(registration.watermark) else {
             return true;
         };
-        registration.received_at < watermark.reference_time - watermark.timeout
+        registration.received_at < watermark.reference_time - watermark.cadence.timeout
     }
 
     /// Subtracts a registration's rows from its watermark's count of open rows, after the registration has ended.
     pub(super) fn subtract_open_rows(&mut self, registration: &Registration) {
-        let id = registration.watermark;
-        if let Some(watermark) = self.0.iter_mut().find(|watermark| watermark.id == id) {
+        if let Some(watermark) = self.0.get_mut(&registration.watermark) {
             watermark.open_rows = watermark.open_rows.saturating_sub(registration.open_rows());
         }
     }
@@ -341,18 +353,23 @@ impl Watermarks {
     }
 
     /// Advances each watermark to the arrivals of its on-time registrations. Late registrations get their own arrival
-    /// time in their rows.
-    pub(super) fn publish(
+    /// time in their rows. A watermark without registrations is forgotten, because its row may then be deleted.
+    pub(super) fn publish<'r>(
         &mut self,
-        mut all: Vec<(&str, &mut Registration)>,
+        all: impl Iterator<Item = (&'r str, &'r mut Registration)>,
         now: i64,
         out: &mut Publication,
     ) {
-        for watermark in &mut self.0 {
-            let of_watermark = all.extract_if(.., |(_, registration)| {
-                registration.watermark == watermark.id
-            });
-            watermark.publish(of_watermark.collect(), now, out);
+        let mut by_watermark: BTreeMap<i64, Vec<_>> = BTreeMap::new();
+        for (reporter, registration) in all {
+            let of_watermark = by_watermark.entry(registration.watermark).or_default();
+            of_watermark.push((reporter, registration));
+        }
+        self.0.retain(|id, _| by_watermark.contains_key(id));
+        for (id, registrations) in by_watermark {
+            if let Some(watermark) = self.0.get_mut(&id) {
+                watermark.publish(registrations, now, out);
+            }
         }
     }
 }
@@ -382,7 +399,9 @@ impl Watermark {
             .map(|(_, registration)| registration.open_rows())
             .sum();
         let written = self.bounds.replace(bounds);
-        out.has_new_watermark |= written.is_none();
+        if written.is_none() {
+            out.new_watermarks.push(self.clone());
+        }
         if written != Some(bounds) {
             out.watermarks.push(self.clone());
         }
@@ -390,7 +409,7 @@ impl Watermark {
 
     /// How long after its last arrival a registration is late: one and a quarter polling intervals.
     fn late_after_micros(&self) -> i64 {
-        self.timeout * 5 / 4 / INTERVALS_PER_TIMEOUT
+        self.cadence.timeout * 5 / 4 / INTERVALS_PER_TIMEOUT
     }
 
     /// Computes the bounds that hold for all registrations whose last arrival is `on_time_from` or later.
@@ -424,7 +443,7 @@ impl Watermark {
         // Keep the written bounds, and so save a write, if they would advance by less than half a polling interval.
         // This does not apply if the registration of a whole path follows the watermark, because that registration
         // decides when a host was last seen.
-        let half_interval = self.timeout / INTERVALS_PER_TIMEOUT / 2;
+        let half_interval = self.cadence.timeout / INTERVALS_PER_TIMEOUT / 2;
         let lags_little = (0..half_interval).contains(&(current.oldest - written.oldest));
         if lags_little && !on_time().any(Registration::is_for_whole_path) {
             written

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use ha_model::{as_count, meters};
 
-use crate::plan::batch::{Deduplicated, Windows};
+use crate::plan::batch::{Deduplicated, StateChange, StateKey, Windows};
 use crate::plan::rows::{ReadingOrder, Row};
 use crate::plan::seq_set::SeqSet;
 
@@ -31,6 +31,13 @@ pub(crate) struct InstanceRound {
     pub(crate) missing: i64,
     /// When the round was received, by the database's clock.
     pub(crate) received_at: i64,
+}
+
+/// How many of a reporter's instances have a current reading from a round, and how many have that or a later one.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StoredInstances {
+    pub(crate) from_round: i64,
+    pub(crate) since_round: i64,
 }
 
 /// A reporter's rounds after a batch.
@@ -70,12 +77,13 @@ pub(crate) fn by_reporter<'a>(
 }
 
 /// Merges a reporter's stored and new rounds, and determines which are complete and which to store. `windows` has
-/// the sequence numbers that have been received in each epoch.
+/// the sequence numbers that have been received in each epoch, and `stored_instances` counts an incomplete round's rows.
 pub(crate) fn update_rounds(
     reporter: &str,
     stored: &[InstanceRound],
     new: &[InstanceRound],
     windows: &Windows<'_>,
+    stored_instances: impl Fn(&InstanceRound) -> StoredInstances,
 ) -> UpdatedRounds {
     let mut oldest_first: BTreeMap<ReadingOrder, InstanceRound> = BTreeMap::new();
     // A stored round is inserted last, so that it replaces a new copy and keeps its count of missing readings.
@@ -91,7 +99,8 @@ pub(crate) fn update_rounds(
             && let Some(seen) = received_seqs(windows, reporter, round.order.epoch)
         {
             // Never raise the count: an earlier transaction may have counted readings that `seen` still lacks.
-            round.missing = count_missing(seen, &round).min(round.missing);
+            round.missing =
+                count_missing(seen, stored_instances(&round), &round).min(round.missing);
             if round.is_complete() {
                 completed.push(round);
             }
@@ -113,13 +122,42 @@ pub(crate) fn update_rounds(
     }
 }
 
+/// If one reporter's changes include a whole round, confirms its instances, so that their rows are written only once.
+pub(crate) fn confirm_whole_round(changes: &mut [(StateKey<'_>, StateChange<'_, '_>)]) {
+    let newest_round = changes.iter().find_map(|(key, change)| {
+        let is_new_round = key.meter == meters::INSTANCE_ROUND.name && change.has_advanced;
+        let (row, _) = change.shown.filter(|_| is_new_round)?;
+        parse_round(row)
+    });
+    let Some((_, round)) = newest_round else {
+        return;
+    };
+    let first = ReadingOrder {
+        seq: round.first_seq(),
+        ..round.order
+    };
+    let listed: Vec<_> = changes
+        .iter_mut()
+        .filter(|(key, change)| {
+            key.meter == meters::INSTANCE_STATE.name
+                && change.has_advanced
+                && (first..round.order).contains(&change.state.run.order)
+        })
+        .collect();
+    if i64::try_from(listed.len()) == Ok(round.instances) {
+        for (_, change) in listed {
+            change.state.confirmed_at = Some(round.received_at);
+        }
+    }
+}
+
 impl InstanceRound {
     /// The sequence number of the round's first reading.
     pub(crate) fn first_seq(&self) -> i64 {
         self.order.seq - self.instances
     }
 
-    fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.missing == 0
     }
 }
@@ -134,14 +172,19 @@ fn received_seqs<'w>(
     Some(&window.seen)
 }
 
-/// Counts the round's instance readings that are not known to have arrived.
-fn count_missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
+/// Counts the round's instance readings that are not known to have updated their states.
+///
+/// A reading that a later one has replaced is known only by its sequence number. That number alone proves nothing,
+/// because it is also recorded for a reading that was unchanged, or that entered only history. The instance's row would
+/// then predate a complete round, and the instance would seem to have left.
+fn count_missing(seen: &SeqSet, stored: StoredInstances, round: &InstanceRound) -> i64 {
     // Sequence numbers are never negative, so `unsigned_abs` only converts the type.
     let first_instance_seq = round.first_seq().unsigned_abs();
     let last_instance_seq = round.order.seq.unsigned_abs().saturating_sub(1);
     let arrived = seen.count_within(first_instance_seq, last_instance_seq);
     let arrived = i64::try_from(arrived).unwrap_or(i64::MAX);
-    round.instances - arrived.min(round.instances)
+    let updated = arrived.min(stored.since_round).max(stored.from_round);
+    round.instances - updated.min(round.instances)
 }
 
 /// Parses an `instance.round` row into the round that it ends. Returns None if the row concerns another host or its
@@ -185,6 +228,14 @@ mod tests {
         }
     }
 
+    /// Every instance has a reading from after the round.
+    fn all_replaced(round: &InstanceRound) -> StoredInstances {
+        StoredInstances {
+            from_round: 0,
+            since_round: round.instances,
+        }
+    }
+
     fn seqs(rounds: &[InstanceRound]) -> Vec<i64> {
         rounds.iter().map(|round| round.order.seq).collect()
     }
@@ -200,7 +251,7 @@ mod tests {
         }
         let mut windows = Windows::default();
         windows.insert(("n", 7), window(set));
-        let settled = update_rounds("n", stored, new, &windows);
+        let settled = update_rounds("n", stored, new, &windows, all_replaced);
         (seqs(&settled.to_store), seqs(&settled.completed))
     }
 
@@ -275,6 +326,25 @@ mod tests {
     }
 
     #[test]
+    fn a_reading_counts_only_if_it_has_updated_its_state() {
+        let mut all_seen = SeqSet::default();
+        for seq in 1..=3 {
+            all_seen.insert(seq);
+        }
+        let missing = |seen: &SeqSet, from_round, since_round| {
+            let stored = StoredInstances {
+                from_round,
+                since_round,
+            };
+            count_missing(seen, stored, &round(3, 2, 2))
+        };
+        assert_eq!(missing(&all_seen, 1, 1), 1);
+        assert_eq!(missing(&all_seen, 1, 2), 0);
+        assert_eq!(missing(&SeqSet::default(), 1, 2), 1);
+        assert_eq!(missing(&SeqSet::default(), 2, 2), 0);
+    }
+
+    #[test]
     fn closed_gaps_and_readings_of_other_epochs_do_not_complete_a_round() {
         let mut set = SeqSet::default();
         for seq in [1, 3, 5] {
@@ -289,7 +359,10 @@ mod tests {
             ..round(3, 2, 2)
         };
         for new in [round(3, 2, 2), other_epoch] {
-            assert_eq!(update_rounds("n", &[], &[new], &windows).completed, []);
+            assert_eq!(
+                update_rounds("n", &[], &[new], &windows, all_replaced).completed,
+                []
+            );
         }
     }
 }

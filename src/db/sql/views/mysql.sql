@@ -1,18 +1,4 @@
 -- Generated from schema/view.rs for reading; no program uses this file.
-CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_state AS SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
-    state.since_epoch, state.since_seq, state.rounds,
-    coalesce(shared_round.observed_at, state.observed_at) + GREATEST(coalesce(shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) - coalesce(shared_round.received_at, state.received_at) AS observed_at,
-    GREATEST(coalesce(shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) AS received_at,
-    state.believed_for, state.confirmed_at, state.history_at, state.history_volume, state.round, state.round_place,
-    state.round_before, state.tags, state.quality, state.cluster, state.metadata, state.paths
-FROM ha_state_stored AS state LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
-        AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq);
 CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_observer AS SELECT agent.observer, agent.epoch, agent.seq, agent.began_at,
     agent.observed_at + GREATEST(agent.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = agent.observer AND steady.epoch = agent.epoch
@@ -24,7 +10,7 @@ CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_observer AS SEL
 FROM ha_observer_stored AS agent;
 CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_path AS SELECT route.observer, route.path, route.epoch, route.seq, GREATEST(route.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
             WHERE steady.observer = route.observer AND steady.epoch = route.epoch
-                AND steady.block = -1 AND mark.path = route.path ORDER BY 1 DESC LIMIT 1), 0)) AS received_at
+                AND steady.block = -1 AND (SELECT path FROM ha_watermark_path WHERE id = steady.watermark) = route.path ORDER BY 1 DESC LIMIT 1), 0)) AS received_at
 FROM ha_path_stored AS route;
 CREATE OR REPLACE SQL SECURITY INVOKER VIEW ha_clock AS SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS now;
 CREATE OR REPLACE SQL SECURITY INVOKER VIEW ha_present AS
@@ -43,20 +29,26 @@ FROM (
         state.cluster AS cluster,
         state.meter AS meter,
         state.resource_id AS resource,
-        coalesce((JSON_EXTRACT(shared_round.volumes, CONCAT('$."', state.round_place, '"')) + 0e0), state.volume) AS value,
-        CASE WHEN (JSON_EXTRACT(shared_round.volumes, CONCAT('$."', state.round_place, '"')) + 0e0) IS NULL THEN state.since ELSE shared_round.received_at END AS since,
-        CASE WHEN shared_round.count IS NULL THEN state.rounds + coalesce(CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.round_before END, 0)
-            WHEN (JSON_EXTRACT(shared_round.volumes, CONCAT('$."', state.round_place, '"')) + 0e0) IS NULL THEN shared_round.count - state.round_before ELSE 1 END
-            + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE GREATEST(0, coalesce((SELECT steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) END AS rounds,
-        (clock.now - GREATEST(coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0))) / 1e6 AS age,
+        state.volume AS value,
+        state.since AS since,
+        state.rounds + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE GREATEST(0, CASE WHEN state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN coalesce((SELECT steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT steady.polls + CASE WHEN steady.received_at IS NULL THEN mark.polls ELSE 0 END FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END) END AS rounds,
+        (clock.now - GREATEST(state.received_at, CASE WHEN state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END)) / 1e6 AS age,
         state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', 'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power') AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
             WHEN instance_round.seq IS NULL
@@ -77,16 +69,24 @@ FROM (
             WHEN collector.sent_at < clock.now - 5000000 AND NOT coalesce(liveness.silent_until BETWEEN clock.now AND clock.now + 5000000 + 3000000
                 AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
                 AND liveness.silent_since >= coalesce(agent.clock_off_at, 0), FALSE) THEN 'collector_silent'
-            WHEN failure.received_at >= clock.now - failure.believed_for AND failure.received_at + 500000 > coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) THEN 'probe_failed'
-            WHEN coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
-            WHEN coalesce(instance_poll.received_at, shared_round.received_at, state.received_at) > clock.now + 3000000 THEN 'clock_went_back'
-            WHEN GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) < clock.now - coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)
+            WHEN failure.received_at >= clock.now - failure.believed_for AND failure.received_at + 500000 > CASE WHEN instance_poll.observer IS NOT NULL THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END THEN 'probe_failed'
+            WHEN coalesce(instance_poll.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
+            WHEN coalesce(instance_poll.received_at, state.received_at) > clock.now + 3000000 THEN 'clock_went_back'
+            WHEN GREATEST(coalesce(instance_poll.received_at, state.received_at), CASE WHEN instance_poll.observer IS NOT NULL THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END) < clock.now - coalesce(instance_poll.believed_for, state.believed_for)
                 THEN CASE WHEN agent.received_at < clock.now - coalesce(heartbeat.believed_for, agent.believed_for) THEN CASE WHEN liveness.silent_until BETWEEN clock.now AND clock.now + 5000000 + 3000000
                 AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
                 AND liveness.silent_since >= coalesce(agent.clock_off_at, 0) THEN 'stale'
@@ -96,41 +96,54 @@ FROM (
                 WHEN liveness.unusable_at >= clock.now - coalesce(heartbeat.believed_for, agent.believed_for) - 5000000 THEN 'stale'
                 WHEN listener.collector IS NOT NULL THEN 'collector_deaf'
                 ELSE 'stale' END
-                    WHEN collector.listened_until <= coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for) + CASE WHEN collector.listened_since > GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) THEN collector.listened_since ELSE GREATEST(coalesce(instance_poll.received_at, shared_round.received_at, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) END THEN 'collector_deaf'
-                    WHEN agent.clock_off_at >= clock.now - coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for) THEN 'clock_off' ELSE 'stale' END
+                    WHEN collector.listened_until <= coalesce(instance_poll.believed_for, state.believed_for) + CASE WHEN collector.listened_since > GREATEST(coalesce(instance_poll.received_at, state.received_at), CASE WHEN instance_poll.observer IS NOT NULL THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END) THEN collector.listened_since ELSE GREATEST(coalesce(instance_poll.received_at, state.received_at), CASE WHEN instance_poll.observer IS NOT NULL THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END) END THEN 'collector_deaf'
+                    WHEN agent.clock_off_at >= clock.now - coalesce(instance_poll.believed_for, state.believed_for) THEN 'clock_off' ELSE 'stale' END
             WHEN state.since >= agent.began_at AND clock.now < agent.began_at + 2000000 + coalesce(heartbeat.believed_for, agent.believed_for) / 2
                 AND replaced.seen_at > agent.began_at - coalesce(heartbeat.believed_for, agent.believed_for) AND shutdown_state.epoch IS NULL THEN 'earlier_life'
             WHEN state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', 'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power') AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
-        coalesce(shared_round.epoch, state.epoch) AS epoch,
-        CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
-            ELSE coalesce(shared_round.first_seq + state.round_place, state.seq + CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.round_place END, state.seq) END AS seq,
+        state.epoch AS epoch,
+        state.seq AS seq,
         state.quality AS quality,
-        coalesce(shared_round.observed_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.observed_at END, state.observed_at) + GREATEST(coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at), coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
-            WHERE steady.observer = state.observer AND steady.epoch = coalesce(shared_round.epoch, state.epoch)
-                AND steady.block = coalesce(shared_round.first_seq + state.round_place, state.seq) DIV 64
-                AND coalesce(shared_round.first_seq + state.round_place, state.seq) BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) - coalesce(shared_round.received_at, CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.received_at) AS observed_at,
-        (clock.now - coalesce(CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
-                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.received_at END, state.confirmed_at)) / 1e6 AS confirmed_age,
+        state.observed_at + GREATEST(state.received_at, CASE WHEN state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END) - state.received_at AS observed_at,
+        CASE WHEN state.confirmed_at IS NOT NULL THEN (clock.now - GREATEST(state.confirmed_at, CASE WHEN state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = instance_poll.observer AND steady.epoch = instance_poll.epoch
+                AND steady.block = instance_poll.seq DIV 64
+                AND instance_poll.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0) END)) / 1e6 END AS confirmed_age,
         state.metadata AS metadata,
-        coalesce(shared_round.paths, state.paths) AS paths,
+        state.paths AS paths,
         state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
     FROM ha_clock AS clock
     CROSS JOIN ha_state_stored AS state
-    LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
-        AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq)
     LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
-    LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
-        AND heartbeat.epoch = agent.epoch
+    LEFT JOIN ha_state_stored AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.meter = 'compute.heartbeat'
+        AND heartbeat.resource_id = agent.observer AND heartbeat.epoch = agent.epoch AND heartbeat.tags IS NOT NULL
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer
     LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
     LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
@@ -147,7 +160,7 @@ FROM (
     LEFT JOIN ha_state_stored AS instance_poll ON state.meter = 'instance.state' AND instance_poll.observer = state.observer
         AND instance_poll.meter = 'instance.round' AND instance_poll.resource_id = state.observer
     LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = instance_poll.observer
-        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq + coalesce(instance_poll.round_place, 0)
+        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq
     LEFT JOIN ha_state_stored AS failure ON failure.observer = state.observer
         AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = CONCAT(state.observer, '/', CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
@@ -155,8 +168,7 @@ FROM (
             WHEN substr(state.meter, 1, 13) = 'host_network.' THEN CONCAT('host_network/', state.resource_id)
             ELSE state.meter END)
         AND (failure.epoch, failure.seq)
-            > (coalesce(instance_poll.epoch, shared_round.epoch, state.epoch),
-                coalesce(instance_poll.seq, shared_round.first_seq + state.round_place, state.seq))
+            > (coalesce(instance_poll.epoch, state.epoch), coalesce(instance_poll.seq, state.seq))
 ) AS classified;
 CREATE OR REPLACE SQL SECURITY INVOKER VIEW ha_host AS
 SELECT host,
@@ -208,8 +220,8 @@ FROM (
         maintenance.set_by AS maintenance_by
     FROM ha_clock AS clock
     CROSS JOIN ha_observer AS agent
-    LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
-        AND heartbeat.epoch = agent.epoch
+    LEFT JOIN ha_state_stored AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.meter = 'compute.heartbeat'
+        AND heartbeat.resource_id = agent.observer AND heartbeat.epoch = agent.epoch AND heartbeat.tags IS NOT NULL
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer
     LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
     LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
@@ -236,3 +248,16 @@ FROM (
     ) AS probes ON probes.host_key = crc32(agent.observer) AND probes.host = agent.observer
     WHERE instr(agent.observer, '@') = 0
 ) AS classified;
+CREATE OR REPLACE ALGORITHM = MERGE SQL SECURITY INVOKER VIEW ha_state AS SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
+    state.since_epoch, state.since_seq, state.rounds,
+    state.observed_at + GREATEST(state.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) - state.received_at AS observed_at,
+    GREATEST(state.received_at, coalesce((SELECT coalesce(steady.received_at, mark.oldest) FROM ha_steady AS steady STRAIGHT_JOIN ha_watermark AS mark ON mark.id = steady.watermark
+            WHERE steady.observer = state.observer AND steady.epoch = state.epoch
+                AND steady.block = state.seq DIV 64
+                AND state.seq BETWEEN steady.first_seq AND steady.last_seq ORDER BY 1 DESC LIMIT 1), 0)) AS received_at,
+    state.believed_for, state.confirmed_at, state.history_at, state.history_volume,
+    state.tags, state.quality, state.cluster, state.metadata, state.paths
+FROM ha_state_stored AS state;

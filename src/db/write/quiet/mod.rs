@@ -2,6 +2,7 @@
 //!
 //! [`Transaction::advance_watermarks`] is the main flow.
 
+mod incomplete_polls;
 mod superseded;
 mod tables;
 #[cfg(test)]
@@ -11,7 +12,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
-use ha_model::Received;
+use ha_model::{Received, meters};
 use ha_wire::RepeatedFrame;
 use parking_lot::Mutex;
 
@@ -20,6 +21,7 @@ use super::state::state_rows::key_number;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{StateKey, Windows};
+use crate::plan::history::downsampling::NewestSample;
 use crate::plan::ownership::ForeignHost;
 use crate::plan::quiet::{
     Arrival, Clock, DueSamples, Interruption, Publication, QuietFrames, RowKey, StoredHost,
@@ -89,6 +91,8 @@ impl Transaction {
         let clock = self.clock();
         let mut publication = Publication::default();
         self.reconcile_registrations().await?;
+        self.resolve_incomplete_polls().await?;
+        self.forward_for_first_samples();
         let hosts_to_register = self
             .quiet_frames
             .lock()
@@ -120,6 +124,12 @@ impl Transaction {
         })
     }
 
+    fn forward_for_first_samples(&self) {
+        let mut quiet_frames = self.quiet_frames.lock();
+        let budget = self.first_samples.limit(quiet_frames.host_count(), 0);
+        quiet_frames.forward_for_first_samples(budget);
+    }
+
     /// Finds the registrations of this collector that other transactions have closed or deleted, and revokes them in
     /// memory. No other collector opens these registrations, so comparing the number of open rows detects every such
     /// change.
@@ -129,9 +139,12 @@ impl Transaction {
             self.quiet_frames.lock().forget_registrations();
             return Ok(());
         };
+        let all_stored = self.read_watermark_states().await?;
         for watermark in expected {
-            let stored = self.read_watermark_state(watermark.id).await?;
-            let Some(stored) = stored.filter(|stored| stored.newest == watermark.newest) else {
+            let is_intact = |stored: &&WatermarkState| {
+                stored.id == watermark.id && stored.newest == watermark.newest
+            };
+            let Some(&stored) = all_stored.iter().find(is_intact) else {
                 // The database was restored, or has failed over to a replica that lags.
                 self.quiet_frames.lock().forget_registrations();
                 return Ok(());
@@ -239,9 +252,12 @@ impl Transaction {
         windows: &Windows<'_>,
     ) -> Result<usize, StoreError> {
         let mut readings: Vec<Received> = Vec::new();
-        for (_, samples) in due {
-            for frame in &samples.frames {
-                readings.extend(frame.readings());
+        // For each reading, the timestamp of the frame before its own.
+        let mut previous_times = Vec::new();
+        for kept in due.iter().flat_map(|(_, samples)| &samples.frames) {
+            if kept.begins_period {
+                readings.extend(kept.frame.readings());
+                previous_times.resize(readings.len(), kept.previous_at);
             }
         }
         let messages: Vec<&Received> = readings.iter().collect();
@@ -249,7 +265,9 @@ impl Transaction {
         let rows = rows::rows_of(&messages, &mut ignored_refusals);
         let mut selected: Vec<&Row<'_>> = Vec::new();
         for row in &rows {
-            if self.select_and_note_sample(row, windows) {
+            if let Some(&previous_at) = previous_times.get(row.index)
+                && self.select_and_note_sample(row, previous_at, windows)
+            {
                 selected.push(row);
             }
         }
@@ -301,29 +319,44 @@ impl Transaction {
     }
 
     /// Decides whether a reading of a kept frame becomes a sample, and if so notes that in its cached state.
-    fn select_and_note_sample(&mut self, row: &Row<'_>, windows: &Windows<'_>) -> bool {
+    /// `previous_at` is the timestamp of the frame before.
+    fn select_and_note_sample(
+        &mut self,
+        row: &Row<'_>,
+        previous_at: i64,
+        windows: &Windows<'_>,
+    ) -> bool {
         let Some(reading) = &row.reading else {
             return false;
         };
         let Some(Some(window)) = windows.get(&(reading.reporter, reading.order.epoch)) else {
             return false;
         };
-        let key = StateKey::of(row, reading);
-        let Some(mut state) = self.cache.state(key).cloned() else {
+        if window.seen.contains(reading.order.seq.unsigned_abs()) {
             return false;
+        }
+        let key = StateKey::of(row, reading);
+        // A state's row does not record the samples of kept frames, but the previous frame's period has had its turn.
+        let sample_at = |at| NewestSample {
+            at,
+            volume: reading.volume,
         };
-        let is_stored = window.seen.contains(reading.order.seq.unsigned_abs());
+        let cached = self.cache.state(key).cloned();
+        let mut newest = match &cached {
+            Some(state) => state.in_history.map(|it| sample_at(it.at.max(previous_at))),
+            None if meters::properties(key.meter).is_uncached => Some(sample_at(previous_at)),
+            None => return false,
+        };
         // The budget always has room for this sample, so a sample that is due is never deferred.
         let mut budget = 1;
-        let is_selected = !is_stored
-            && self.downsampling.select_and_record(
-                key.meter,
-                reading,
-                &mut state.in_history,
-                &mut budget,
-            );
+        let is_selected =
+            self.downsampling
+                .select_and_record(key.meter, reading, &mut newest, &mut budget);
         // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
-        self.cache.set_state(key, state);
+        if let Some(mut state) = cached {
+            state.in_history = newest;
+            self.cache.set_state(key, state);
+        }
         is_selected
     }
 }
@@ -357,7 +390,7 @@ fn new_watermark_id() -> i64 {
 fn key_uses<'d>(due: &'d [(&str, DueSamples)]) -> Vec<(&'d str, u32)> {
     due.iter()
         .flat_map(|(_, samples)| &samples.frames)
-        .map(|frame| (frame.reporter.as_str(), key_number(frame.proof)))
+        .map(|kept| (kept.frame.reporter.as_str(), key_number(kept.frame.proof)))
         .collect()
 }
 
@@ -392,7 +425,7 @@ fn owner_has_covered(owner: &ForeignHost, samples: &DueSamples) -> bool {
     let last_seq = samples
         .frames
         .iter()
-        .flat_map(|frame| &frame.measurements)
+        .flat_map(|kept| &kept.frame.measurements)
         .map(|(measurement, _)| measurement.seq)
         .max();
     owner.newest.epoch != samples.epoch || last_seq.is_none_or(|seq| owner.seen.last() >= seq)

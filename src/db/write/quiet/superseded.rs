@@ -16,7 +16,6 @@ use ha_model::meters::{self, History};
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
 use crate::plan::quiet::{RegisteredHosts, Repeated, StoredHost, StoredRegistration, repeats_of};
-use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::session::values;
 use crate::write::transaction::Transaction;
@@ -64,7 +63,7 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.load_states(reporters_of(&new)).await?;
+        self.load_states_by_key(keys_of(&new)).await?;
         let mut copy_indexes = HashSet::default();
         let mut updated_states = HashSet::default();
         for RegisteredRow { row, reading, host } in new {
@@ -100,12 +99,19 @@ impl Transaction {
         registered: &RegisteredHosts,
     ) -> Result<(), StoreError> {
         let new = registered_rows(&deduplicated.new, registered);
-        self.load_states(reporters_of(&new)).await?;
+        self.load_states_by_key(keys_of(&new)).await?;
 
         let mut to_close: Vec<&StoredRegistration> = Vec::new();
         let mut visited = HashSet::default();
         for RegisteredRow { row, reading, host } in &new {
             let key = StateKey::of(row, reading);
+            // News of any instance outdates the host's whole poll, even if that poll does not list the instance.
+            if key.meter == meters::INSTANCE_STATE.name
+                && let Some(poll) = self.state_before(instance_poll_key(key.reporter), reading)
+            {
+                to_close
+                    .extend(open_registrations(host).filter(|open| open.covers(poll.run.order)));
+            }
             let Some(state) = self.state_before(key, reading) else {
                 continue;
             };
@@ -264,7 +270,7 @@ fn repeats_state(reading: &AgentReading<'_>, meter: &str, state: &KnownState) ->
 /// The row's reading, if it may update a state that a registration can cover.
 fn registrable_reading<'a>(row: &Row<'a>) -> Option<AgentReading<'a>> {
     let reading = row.live()?;
-    rounds::may_share(&row.received.meter.name).then_some(reading)
+    meters::may_stay_unwritten(&row.received.meter.name).then_some(reading)
 }
 
 /// A row that may update a state of a host that has registrations.
@@ -291,6 +297,24 @@ fn registered_rows<'r, 'a, 'h>(
     selected
 }
 
-fn reporters_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<&'a str> {
-    distinct(rows.iter().map(|row| row.reading.reporter))
+/// The states that these rows may update or outdate.
+fn keys_of<'a>(rows: &[RegisteredRow<'_, 'a, '_>]) -> Vec<StateKey<'a>> {
+    let mut keys = Vec::with_capacity(rows.len());
+    for RegisteredRow { row, reading, .. } in rows {
+        let key = StateKey::of(row, reading);
+        if key.meter == meters::INSTANCE_STATE.name {
+            keys.push(instance_poll_key(key.reporter));
+        }
+        keys.push(key);
+    }
+    keys
+}
+
+/// The state of the reading that ends a host's instance polls.
+fn instance_poll_key(host: &str) -> StateKey<'_> {
+    StateKey {
+        reporter: host,
+        meter: "instance.round",
+        resource_id: host,
+    }
 }

@@ -1,4 +1,4 @@
-//! Reads and writes the rows of `ha_steady` and `ha_watermark`.
+//! Reads and writes the rows of `ha_steady`, `ha_watermark` and `ha_watermark_path`.
 //!
 //! A registration is *open* while its collector keeps receiving its base, and is *closed* when a newer reading replaces
 //! one of the base's readings. See [`crate::plan::quiet`].
@@ -7,6 +7,7 @@
 //! [`BLOCK_READINGS`], and a registration has one row for each block that its frame touches.
 
 use foldhash::HashMap;
+use ha_model::meters::{self, History};
 use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
@@ -14,11 +15,9 @@ use crate::plan::quiet::{
     BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings,
     StoredRegistration, WatermarkState,
 };
-use crate::plan::rounds;
 use crate::plan::rows::ReadingOrder;
 use crate::schema::quiet_views::{
-    JOIN_SHARED_ROUND, LAST_REPEAT_EARLIEST, LAST_REPEAT_LATEST, REPEAT_COUNT, STORED_EPOCH,
-    STORED_SEQ, registration_rows,
+    JOIN_MARK_PATH, LAST_REPEAT_EARLIEST, LAST_REPEAT_LATEST, REPEAT_COUNT, registration_rows,
 };
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
@@ -39,6 +38,13 @@ const REGISTRATIONS: SqlTable = table(
 const WATERMARKS: SqlTable = table(
     "ha_watermark",
     "failed to advance the watermarks",
+    OnConflict::Replace,
+)
+.private();
+
+const WATERMARK_PATHS: SqlTable = table(
+    "ha_watermark_path",
+    "failed to add a watermark",
     OnConflict::Replace,
 )
 .private();
@@ -70,7 +76,8 @@ impl Transaction {
         // The rows of a registration agree, so only that of its first block is read.
         let text = format!(
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
-             mark.path, mark.believed_for, {LAST_REPEAT_EARLIEST}, {LAST_REPEAT_LATEST}, {REPEAT_COUNT} FROM {} \
+             mark_path.path, mark_path.believed_for, {LAST_REPEAT_EARLIEST}, {LAST_REPEAT_LATEST}, {REPEAT_COUNT} \
+             FROM {} {JOIN_MARK_PATH} \
              WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
             registration_rows(self.engine)
         );
@@ -91,20 +98,22 @@ impl Transaction {
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredReadings>, StoreError> {
         let text = format!(
-            "SELECT state.observer, {STORED_EPOCH}, {STORED_SEQ}, coalesce(shared_round.received_at, state.received_at) \
-             FROM ha_state_stored AS state {JOIN_SHARED_ROUND} WHERE state.observer IN (*) AND {}",
-            rounds::may_share_condition()
+            "SELECT observer, epoch, seq, received_at, meter = 'instance.state', history_at \
+             FROM ha_state_stored WHERE observer IN (*) AND meter NOT IN ({})",
+            meters::sql_list(|meter| meter.history == History::Only)
         );
-        let rows: Vec<(String, i64, i64, i64)> = self
+        let rows: Vec<StoredReading> = self
             .session
             .fetch_for(READ_OPERATION, &text, vec![], hosts)
             .await?;
         let mut by_host: HashMap<String, StoredReadings> = HashMap::default();
-        for (host, epoch, seq, received_at) in rows {
-            by_host
-                .entry(host)
-                .or_default()
-                .insert(ReadingOrder { epoch, seq }, received_at);
+        for row in rows {
+            let readings = by_host.entry(row.host).or_default();
+            readings.arrivals.insert(row.order, row.received_at);
+            let of_instance = row.is_instance.then_some(row.order);
+            readings.newest_instance = readings.newest_instance.max(of_instance);
+            let unsampled = of_instance.filter(|_| !row.has_sample);
+            readings.newest_unsampled_instance = readings.newest_unsampled_instance.max(unsampled);
         }
         Ok(by_host)
     }
@@ -117,25 +126,26 @@ impl Transaction {
         )
     }
 
-    /// Reads a watermark's newest arrival and its number of open rows. None if it does not exist.
-    pub(crate) async fn read_watermark_state(
+    /// Reads the newest arrival and the number of open rows of each of this collector's watermarks. They include those
+    /// of its earlier runs.
+    pub(crate) async fn read_watermark_states(
         &mut self,
-        id: i64,
-    ) -> Result<Option<WatermarkState>, StoreError> {
+    ) -> Result<Vec<WatermarkState>, StoreError> {
         let text = AssertSqlSafe(format!(
-            "SELECT newest, (SELECT count(*) FROM {} WHERE watermark = mark.id AND is_open = 1) \
-             FROM ha_watermark AS mark WHERE id = ?",
+            "SELECT mark.id, newest, (SELECT count(*) FROM {} WHERE watermark = mark.id AND is_open = 1) \
+             FROM ha_watermark AS mark {JOIN_MARK_PATH} WHERE collector = ?",
             self.steady_table_with_index_hint()
         ));
-        let rows: Vec<(i64, i64)> = self
+        let rows: Vec<(i64, i64, i64)> = self
             .session
-            .fetch_all(READ_OPERATION, text, values![id])
+            .fetch_all(READ_OPERATION, text, values![&self.collector])
             .await?;
-        Ok(rows.first().map(|&(newest, open_rows)| WatermarkState {
+        let state = |(id, newest, open_rows)| WatermarkState {
             id,
             newest,
             open_rows,
-        }))
+        };
+        Ok(rows.into_iter().map(state).collect())
     }
 
     /// Lists the open registrations of a watermark, once for each of their rows.
@@ -243,6 +253,8 @@ impl Transaction {
              AND NOT EXISTS (SELECT 1 FROM ha_steady WHERE watermark = ha_watermark.id)";
         let values = values![self.now - UNUSED_MICROS];
         self.session.run(WATERMARKS.operation, text, values).await?;
+        let text = "DELETE FROM ha_watermark_path WHERE id NOT IN (SELECT id FROM ha_watermark)";
+        self.session.run(WATERMARKS.operation, text, vec![]).await?;
         Ok(())
     }
 
@@ -252,16 +264,23 @@ impl Transaction {
         publication: &Publication,
     ) -> Result<(), StoreError> {
         // Only a new watermark makes the table grow, so that is when the unused ones are deleted.
-        if publication.has_new_watermark {
+        if !publication.new_watermarks.is_empty() {
             self.delete_unused_watermarks().await?;
         }
-        let watermarks = publication.watermarks.iter().map(|watermark| {
-            let bounds = watermark.bounds.unwrap_or_default();
+        let paths = publication.new_watermarks.iter().map(|watermark| {
             vec![
                 ("id", watermark.id.into()),
                 ("collector", self.collector.as_str().into()),
                 ("path", watermark.path.as_str().into()),
-                ("believed_for", watermark.timeout.into()),
+                ("believed_for", watermark.cadence.timeout.into()),
+            ]
+        });
+        let paths: Vec<_> = paths.collect();
+        self.session.put(&WATERMARK_PATHS, paths).await?;
+        let watermarks = publication.watermarks.iter().map(|watermark| {
+            let bounds = watermark.bounds.unwrap_or_default();
+            vec![
+                ("id", watermark.id.into()),
                 ("oldest", bounds.oldest.into()),
                 ("newest", bounds.newest.into()),
                 ("polls", bounds.polls.into()),
@@ -306,6 +325,27 @@ impl FromRow for AgentRow {
             rows: Vec::new(),
         };
         Ok(AgentRow(name, host))
+    }
+}
+
+/// The reading that a state's row holds.
+struct StoredReading {
+    host: String,
+    order: ReadingOrder,
+    received_at: i64,
+    is_instance: bool,
+    has_sample: bool,
+}
+
+impl FromRow for StoredReading {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(StoredReading {
+            host: row.read()?,
+            order: ReadingOrder::from_row(row)?,
+            received_at: row.read()?,
+            is_instance: row.read::<i64>()? != 0,
+            has_sample: row.read::<Option<i64>>()?.is_some(),
+        })
     }
 }
 

@@ -8,10 +8,8 @@ use ha_model::{Proof, Received};
 
 use crate::json::{self, NonFinite};
 use crate::plan::batch::{KnownState, StateKey};
-use crate::plan::rounds::SharedRound;
 use crate::plan::rows::{self, AgentReading};
 use crate::plan::state::identity::ReporterChange;
-use crate::plan::state::instance_rounds::InstanceRound;
 use crate::plan::value_run::ValueRun;
 use crate::session::SqlColumn;
 
@@ -30,7 +28,7 @@ pub(crate) fn state_row(
         run,
         paths,
         in_history,
-        round_position,
+        confirmed_at,
         tags,
     } = state;
     let quality = match received.evidence.proof {
@@ -57,12 +55,7 @@ pub(crate) fn state_row(
             "history_volume",
             in_history.map(|sample| sample.volume).into(),
         ),
-        ("round", round_position.map(|at| at.round).into()),
-        ("round_place", round_position.map(|at| at.offset).into()),
-        (
-            "round_before",
-            round_position.map(|at| at.polls_before_value).into(),
-        ),
+        ("confirmed_at", (*confirmed_at).into()),
         ("tags", tags.cast_signed().into()),
         ("quality", quality.into()),
         ("cluster", rows::cluster(received).into()),
@@ -149,54 +142,5 @@ pub(crate) fn change_row(
         ("volume", reading.volume.into()),
         ("before_volume", before.map(|run| run.volume).into()),
         ("before_until", before.map(|run| run.received_at).into()),
-    ]
-}
-
-/// A row of `ha_round`.
-pub(crate) fn shared_round_row(reporter: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
-    let SharedRound {
-        base,
-        observed_at,
-        received_at,
-        timeout_micros,
-        poll_count,
-        paths,
-        volumes,
-    } = row;
-    let volumes = serde_json::to_string(volumes).unwrap_or_default();
-    vec![
-        ("observer", reporter.into()),
-        ("round", round.into()),
-        ("epoch", base.epoch.into()),
-        ("first_seq", base.seq.into()),
-        ("observed_at", (*observed_at).into()),
-        ("received_at", (*received_at).into()),
-        ("believed_for", (*timeout_micros).into()),
-        ("count", (*poll_count).into()),
-        ("paths", json::write_texts(&**paths).into()),
-        ("volumes", volumes.into()),
-    ]
-}
-
-/// The values for [`super::CONFIRM_INSTANCES`], which marks the instances of a complete round as still present.
-pub(crate) fn confirmation_row(reporter: &str, round: &InstanceRound) -> Vec<SqlColumn> {
-    vec![
-        ("key_observer", reporter.into()),
-        ("key_epoch", round.order.epoch.into()),
-        ("first", round.first_seq().into()),
-        ("last", round.order.seq.into()),
-        ("at", round.received_at.into()),
-    ]
-}
-
-/// A row of `ha_instance_round`.
-pub(crate) fn instance_round_row(reporter: &str, round: &InstanceRound) -> Vec<SqlColumn> {
-    vec![
-        ("observer", reporter.into()),
-        ("epoch", round.order.epoch.into()),
-        ("seq", round.order.seq.into()),
-        ("instances", round.instances.into()),
-        ("missing", round.missing.into()),
-        ("received_at", round.received_at.into()),
     ]
 }

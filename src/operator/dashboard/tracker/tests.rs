@@ -202,12 +202,7 @@ async fn silent_host_is_detected_by_the_change_poll() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_readings_and_removed_hosts_are_found_by_the_roster() {
     let mut fixture = Fixture::start().await;
-    for table in [
-        "ha_state_stored",
-        "ha_path_stored",
-        "ha_round",
-        "ha_observer_stored",
-    ] {
+    for table in ["ha_state_stored", "ha_path_stored", "ha_observer_stored"] {
         fixture
             .run(&format!("DELETE FROM {table} WHERE observer = 'c'"))
             .await;

@@ -11,11 +11,11 @@ const HOSTS: u64 = 6;
 
 /// Counts the hosts whose storage is up, although no such reading was stored within its timeout.
 const UP_WITHOUT_WRITES: &str = "SELECT count(*) FROM ha_present AS present \
-     JOIN ha_state_stored AS state USING (observer, meter) LEFT JOIN ha_round AS poll USING (observer, round), ha_clock \
+     JOIN ha_state_stored AS state USING (observer, meter), ha_clock \
      WHERE meter = 'storage_connectivity' AND verdict = 'up' \
-     AND coalesce(poll.received_at, state.received_at) < now - 4000000";
+     AND state.received_at < now - 4000000";
 
-/// The latest sample that a healthy host's own row notes.
+/// The latest sample that a healthy host's row notes.
 const NOTED_SAMPLES: &str = "SELECT history_at FROM ha_state_stored \
      WHERE observer = 'simulated-00006' AND meter = 'storage_connectivity'";
 

@@ -318,12 +318,13 @@ mod mariadb {
         let server = Server::start();
         let lines = prepared(&site, &server);
         server.sql(
-            "UPDATE ha_schema SET version = 0; DROP VIEW ha_state, ha_path, ha_observer; \
+            "DELETE FROM ha_schema WHERE version > 1; UPDATE ha_schema SET version = 0; DELETE FROM ha_migration; \
+             DROP VIEW ha_state, ha_path, ha_observer; \
              DROP TABLE ha_state_stored, ha_path_stored, ha_observer_stored, ha_instance_round, \
-             ha_seen, ha_seen_message, ha_host_key, ha_quarantine, ha_writer",
+             ha_seen, ha_seen_message, ha_host_key, ha_quarantine, ha_writer, ha_watermark",
         );
         let collector = site.collector_with(&lines);
-        collector.wait_for_log("brought ha tables to version 1");
+        collector.wait_for_log("brought ha tables to version 4");
         let number = |sql: &str| server.number(sql);
         let mut feed = Feed::new(&site, &number);
         feed.send(1_000);

@@ -361,7 +361,7 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     assert_eq!(fleet.hosts["node-2"].domains, [""; 0]);
 
     // Extend the readings' validity, so that no reading expires and nothing is written to `ha_change`.
-    let extend = "UPDATE ha_round SET believed_for = 100000000; UPDATE ha_observer_stored SET believed_for = 100000000";
+    let extend = "UPDATE ha_state_stored SET believed_for = 100000000; UPDATE ha_observer_stored SET believed_for = 100000000";
     fleet.scratch.run(extend).await;
     fleet.has_collector = false;
     for _ in 0..10 {

@@ -1,22 +1,27 @@
 //! Compares collectors that account for unchanged frames with collectors that store every reading. Both get the same
 //! datagrams and faults, on real databases with a virtual clock.
 
+mod instances;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::RandomState;
 use std::time::Duration;
 
 use ha_config::HistorySettings;
 use ha_config::pipeline::Emitter;
-use ha_model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
-use ha_wire::RepeatedFrame;
+use ha_model::{
+    INTERVAL, Metadata, Reading, Sample, Secret, UtcTime, believed_for, declared_interval, meters,
+};
+use ha_wire::{PollPart, RepeatedFrame};
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
+use self::instances::{INSTANCE_SECONDS, Instances};
 use crate::database::with_reader;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::plan::history::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::plan::quiet::{Clock, Dropped, Publication, QuietFrames, StoredHost};
+use crate::plan::quiet::{Clock, Dropped, Publication, QuietFrames, StoredHost, StoredReadings};
 use crate::plan::rows::ReadingOrder;
 use crate::write::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::{CollectorHeartbeat, Database, ListeningCollector};
@@ -78,15 +83,14 @@ fn note_frame(known: &mut HashMap<u64, KnownFrame>, frame: &RepeatedFrame) -> bo
     if before.is_none_or(|before| before.seq < current.seq) {
         known.insert(frame.layout, current);
     }
-    let interval = if frame.measurements.len() == 1 {
-        MTU_SECONDS
-    } else {
-        1
-    };
+    let declared = ha_wire::entry(frame.readings()[0].metadata.as_map().unwrap(), INTERVAL)
+        .and_then(declared_interval);
+    let timeout = i64::try_from(believed_for(declared).as_micros()).unwrap();
     before.is_some_and(|before| {
         before.volume == current.volume
             && before.seq < current.seq
-            && current.observed_at - before.observed_at <= interval * 3_000_000
+            && (current.observed_at - before.observed_at <= timeout
+                || frame.poll_part != PollPart::None)
     })
 }
 
@@ -193,13 +197,19 @@ impl Cloud {
             known,
         } = &mut self.collectors[index];
         self.received_frames += queue.len();
-        let (repeats, others): (Vec<_>, Vec<_>) = queue
-            .drain(..)
-            .partition(|frame| note_frame(known, frame) && self.is_quiet);
-        let mut frames: Vec<RepeatedFrame> = repeats
-            .into_iter()
-            .flat_map(|frame| database.quiet_route().offer(frame))
-            .collect();
+        let route = database.quiet_route();
+        let mut frames = Vec::new();
+        let mut others = Vec::new();
+        for frame in queue.drain(..) {
+            if note_frame(known, &frame) && self.is_quiet {
+                frames.extend(route.offer(frame));
+            } else {
+                // A batch takes along the earlier frames of its hosts.
+                frames.extend(route.announce(&frame.readings()));
+                others.extend(frames.extract_if(.., |earlier| earlier.reporter == frame.reporter));
+                others.push(frame);
+            }
+        }
         let mut writer = database.writer().unwrap().await;
         store_frames(&mut writer, &others, |transaction| {
             transaction.clock_lead = ahead;
@@ -260,11 +270,11 @@ fn mtu_check(emitter: &Emitter, host: &str, at: UtcTime) -> Vec<Reading> {
 }
 
 /// Times that must not be later than when every reading is stored.
-const ARRIVALS: &str = "SELECT observer || ' ' || meter, now - CAST(round(age * 1e6) AS INTEGER) FROM ha_present, ha_clock \
+const ARRIVALS: &str = "SELECT observer || ' ' || meter || ' ' || resource, now - CAST(round(age * 1e6) AS INTEGER) FROM ha_present, ha_clock \
      UNION ALL SELECT observer, received_at FROM ha_observer \
      UNION ALL SELECT observer || ' ' || path, received_at FROM ha_path";
 const SILENT: &str = "SELECT host, since FROM ha_host WHERE state = 'silent'";
-const CALM: &str = "SELECT meter, rounds FROM ha_present WHERE observer = 'calm' AND reason IS NULL ORDER BY meter";
+const CALM: &str = "SELECT meter, rounds FROM ha_present WHERE observer = 'calm' AND reason IS NULL ORDER BY meter, resource";
 /// What the query `present` of release 0.1 and the query `paths` find outdated.
 const CALM_BUT_OLD: &str = "SELECT meter, 0 FROM ha_state, ha_clock WHERE observer = 'calm' AND received_at < now - believed_for \
      UNION ALL SELECT path, 0 FROM ha_path, ha_clock \
@@ -350,7 +360,8 @@ async fn compare_silence(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, co
 async fn compare_calm_host(quiet: &mut Cloud, exact: &mut Cloud, context: &str) {
     let found = quiet.rows(CALM).await;
     let expected = exact.rows(CALM).await;
-    assert_eq!(found.len(), 4, "a healthy host is unknown at {context}");
+    // Four meters of its own, three instances and their count.
+    assert_eq!(found.len(), 8, "a healthy host is unknown at {context}");
     for ((meter, rounds), (_, all)) in found.iter().zip(expected) {
         assert!(
             (all - 6..=all).contains(rounds),
@@ -358,6 +369,7 @@ async fn compare_calm_host(quiet: &mut Cloud, exact: &mut Cloud, context: &str) 
         );
     }
     assert_eq!(quiet.rows(CALM_BUT_OLD).await, [], "{context}");
+    instances::compare_unchanged_polls(quiet, exact, context).await;
 }
 
 /// A datagram on its way to a collector.
@@ -377,6 +389,7 @@ struct Senders {
     dies_at: i64,
     /// The frames of the dying host.
     recorded: Vec<Vec<Reading>>,
+    instances: [Instances; 4],
     transit: Vec<Datagram>,
 }
 
@@ -441,6 +454,29 @@ impl Senders {
         }
     }
 
+    /// Sends what the host whose turn it is has to report about its instances. Each frame can be lost on its own.
+    fn send_instances(&mut self, step: i64, at: UtcTime, random: &mut TestRng) {
+        let index = usize::try_from(step % SECOND).unwrap();
+        let host = HOSTS[index];
+        if host == "dying" && step >= self.dies_at {
+            return;
+        }
+        let second = step / SECOND;
+        for frame in self.instances[index].report(&self.agents[index], second, at, random) {
+            for collector in 0..3 {
+                let loss = match (host, collector) {
+                    ("changing" | "lossy", _) => 0.15,
+                    // One bad link must not disturb what the other collectors receive.
+                    ("dying", 2) if second > 2 * INSTANCE_SECONDS => 0.5,
+                    _ => 0.0,
+                };
+                if !random.random_bool(loss) {
+                    self.send(step, collector, &frame, at);
+                }
+            }
+        }
+    }
+
     /// Sends the `nth` of the dying host's last twelve frames to the second collector again.
     fn replay(&mut self, nth: i64, step: i64, at: UtcTime) {
         let index = self.recorded.len().saturating_sub(12) + usize::try_from(nth).unwrap();
@@ -479,6 +515,7 @@ async fn simulate(seed: u8, fault: Fault) {
         storage: 1,
         dies_at,
         recorded: Vec::new(),
+        instances: HOSTS.map(Instances::of),
         transit: Vec::new(),
     };
     let hasher = RandomState::new();
@@ -487,6 +524,7 @@ async fn simulate(seed: u8, fault: Fault) {
         let at = UtcTime::from_unix_micros(start + step * STEP_MICROS);
         senders.send_poll(step, at, &mut random);
         senders.send_mtu_check(step, at);
+        senders.send_instances(step, at, &mut random);
         if fault == Fault::Replay && step >= fails_at + 3 * SECOND && step % SECOND == 0 {
             senders.replay((step - fails_at) / SECOND - 3, step, at);
         }
@@ -524,6 +562,11 @@ async fn simulate(seed: u8, fault: Fault) {
         if ahead >= 0 {
             compare(quiet, exact, is_undisturbed && step > 2 * SECOND, &context).await;
         }
+        if ahead == 0 {
+            for instances in &senders.instances {
+                instances.assert_list_is_true(quiet, &context).await;
+            }
+        }
     }
     let [quiet, exact] = &mut clouds;
     compare_outcomes(quiet, exact, fault, &format!("seed {seed} with {fault:?}")).await;
@@ -531,8 +574,7 @@ async fn simulate(seed: u8, fault: Fault) {
 
 async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, context: &str) {
     // Without these rows, the reference's views show only what was stored.
-    let repeats =
-        "SELECT observer, 0 FROM ha_steady UNION ALL SELECT collector, 0 FROM ha_watermark";
+    let repeats = "SELECT observer, 0 FROM ha_steady UNION ALL SELECT '', id FROM ha_watermark";
     assert_eq!(exact.rows(repeats).await, [], "{context}");
     let states =
         "SELECT host || ' ' || state, 0 FROM ha_host WHERE host IN ('calm', 'dying') ORDER BY host";
@@ -556,7 +598,7 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
     }
     if matches!(fault, Fault::None | Fault::Kill | Fault::Outage) {
         let history = "SELECT name || ' ' || timestamp, 0 FROM sample JOIN meter ON meter.id = meter_id \
-             JOIN resource ON internal_id = sample.resource_id WHERE resource.resource_id = 'calm' ORDER BY 1";
+             JOIN resource ON internal_id = sample.resource_id WHERE resource.resource_id LIKE 'calm%' ORDER BY 1";
         assert_eq!(
             quiet.rows(history).await,
             exact.rows(history).await,
@@ -571,6 +613,7 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
         );
     }
     if fault == Fault::None {
+        instances::assert_calm_polls_were_kept(quiet, context).await;
         let late = ["dying", "calm"].map(|host| quiet.late.contains(host));
         assert_eq!(late, [true, false], "{context}");
     }
@@ -660,7 +703,10 @@ fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
             epoch: 1,
             seq: base.seq.cast_signed(),
         };
-        let readings = BTreeMap::from([(order, arrived_at.unix_micros())]);
+        let readings = StoredReadings {
+            arrivals: BTreeMap::from([(order, arrived_at.unix_micros())]),
+            ..StoredReadings::default()
+        };
         let host = StoredHost {
             epoch: Some(1),
             ..StoredHost::default()
@@ -677,7 +723,7 @@ fn a_sample_is_either_recorded_or_stored_as_usual_after_a_failed_publication() {
         let due = quiet_frames.claim_due_samples("calm", |_| false).unwrap();
         let is_recorded = |frame: &RepeatedFrame| due.seqs.contains(frame.measurements[0].0.seq);
         assert!(!due.frames.is_empty());
-        assert!(due.frames.iter().all(|frame| is_recorded(frame)));
+        assert!(due.frames.iter().all(|kept| is_recorded(&kept.frame)));
         assert!(!is_recorded(&quiet_frames.take_frames_to_store()[0]));
     }
 }

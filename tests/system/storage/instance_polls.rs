@@ -1,15 +1,12 @@
-//! Checks that polling an unchanged list of instances rewrites no instance rows, and that this is invisible to readers.
+//! Checks what stored instance polls show about each instance.
 
-use ha_model::{Received, UtcTime, Value};
+use ha_model::{Received, Standing, UtcTime, Value};
 use ha_support::clock;
 
-use crate::support::releases::fixture;
 use crate::support::store::{Scratch, about, on_each_engine, reading_of};
 
 const SHOWN: &str = "SELECT resource, value, rounds, seq, place, verdict, round(age), round(confirmed_age) \
      FROM ha_present WHERE meter = 'instance.state' ORDER BY resource";
-const OWN_ROWS: &str = "SELECT resource_id, seq, rounds, received_at, confirmed_at FROM ha_state \
-     WHERE meter = 'instance.state' ORDER BY resource_id";
 
 /// A complete poll that starts at sequence number `first` and arrived `age` seconds ago.
 fn poll(instances: &[(&str, f64)], first: u64, age: i64) -> Vec<Received> {
@@ -43,15 +40,12 @@ async fn shown(scratch: &Scratch) -> Vec<String> {
 }
 
 on_each_engine! {
-    async fn instance_rows_are_not_rewritten_until_a_poll_differs(scratch: Scratch) {
+    async fn an_instance_is_gone_only_after_a_complete_poll_without_it(scratch: Scratch) {
         let database = scratch.open().await;
         let both = [("a", 1.0), ("b", 3.0)];
-        database.store(&poll(&both, 1, 80)).await.unwrap();
-        let written = scratch.cells(OWN_ROWS).await;
-        for (first, age) in [(11, 60), (21, 40)] {
+        for (first, age) in [(1, 80), (11, 60), (21, 40)] {
             database.store(&poll(&both, first, age)).await.unwrap();
         }
-        assert_eq!(scratch.cells(OWN_ROWS).await, written);
         assert_eq!(shown(&scratch).await, ["a 1 3 21 there known 40 40", "b 3 3 22 there known 40 40"]);
 
         // Another collector takes over. The next poll no longer lists `b`, and its reading of `a` has not arrived yet.
@@ -71,15 +65,16 @@ on_each_engine! {
         assert_eq!(shown(&scratch).await, ["a 1 6 51 there known 0 0", "b 3 3 22 gone known 40 40"]);
     }
 
-    async fn the_instance_query_of_release_0_1_sees_repeated_polls(scratch: Scratch) {
+    async fn a_reading_that_has_entered_only_history_does_not_complete_its_poll(scratch: Scratch) {
         let database = scratch.open().await;
-        for (first, age) in [(1, 160), (11, 80), (21, 0)] {
-            database.store(&poll(&[("a", 1.0)], first, age)).await.unwrap();
-        }
-        let file = if scratch.is_sqlite() { "queries.sql" } else { "queries-mysql.sql" };
-        let queries = fixture("0.1", file);
-        let (_, query) = queries.split_once("-- name: instances\n").unwrap();
-        assert_eq!(scratch.cells(query).await[0][5].as_deref(), Some("there"));
-        assert_eq!(scratch.cells(OWN_ROWS).await[0][1].as_deref(), Some("1"));
+        let both = [("a", 1.0), ("b", 3.0)];
+        database.store(&poll(&both, 1, 40)).await.unwrap();
+        let mut second = poll(&both, 11, 10);
+        second[0].evidence.standing = Standing::Backlog;
+        database.store(&second).await.unwrap();
+        assert_eq!(
+            shown(&scratch).await,
+            ["a 1 1 1 unconfirmed known 40 40", "b 3 2 12 there known 10 40"]
+        );
     }
 }
