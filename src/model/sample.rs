@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::meters::{self, Resource};
 use super::{UtcTime, Value, closed_list};
 
 closed_list! {
@@ -149,6 +150,14 @@ impl Sample {
     pub fn of_host(meter: Meter, volume: i64, host: &str, timestamp: UtcTime) -> Self {
         let metadata = metadata([("node", host.into())]);
         Sample::new(meter, Volume::Int(volume), host, timestamp, metadata)
+    }
+
+    /// The probed host, if this is the result of an external probe.
+    pub fn probed_host(&self) -> Option<&str> {
+        match meters::properties(&self.meter.name).resource {
+            Resource::ProbedHost | Resource::ProbedNetwork => self.resource_id.split('/').next(),
+            _ => None,
+        }
     }
 }
 

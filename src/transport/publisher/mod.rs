@@ -3,6 +3,7 @@
 //! Each publisher has its own thread and queue, so a slow one cannot delay the others.
 
 pub mod amqp;
+mod boundaries;
 pub mod queue;
 pub mod spool;
 pub mod udp;

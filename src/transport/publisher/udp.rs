@@ -17,6 +17,7 @@ use nix::sys::socket::{
     ControlMessage, MsgFlags, SockaddrStorage, getsockopt, sendmsg, setsockopt, sockopt,
 };
 
+use super::boundaries::may_share_datagram;
 use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
 
 /// Maximum payload of one datagram, in bytes. It fits IPv6's minimum MTU, so readings still arrive when a switch or
@@ -266,8 +267,11 @@ impl UdpPublisher {
         for group in polls.chunk_by(|poll, next| interval_of(poll) == interval_of(next)) {
             let mut group = group.to_vec();
             group.sort_by_key(|poll| order_in_frame(poll));
-            let readings = group.into_iter().flatten();
-            datagrams.extend(ha_wire::frames(readings, &self.path, &signing, limit));
+            let readings: Vec<&Reading> = group.into_iter().flatten().collect();
+            for run in readings.chunk_by(|reading, next| may_share_datagram(reading, next)) {
+                let run = run.iter().copied();
+                datagrams.extend(ha_wire::frames(run, &self.path, &signing, limit));
+            }
         }
         datagrams
     }
@@ -276,8 +280,11 @@ impl UdpPublisher {
     fn encode_messages(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
         let signing = self.signing.get();
         let mut datagrams = Vec::new();
-        for poll in polls {
-            let messages = poll
+        for run in polls
+            .iter()
+            .flat_map(|poll| poll.chunk_by(may_share_datagram))
+        {
+            let messages = run
                 .iter()
                 .map(|reading| ha_wire::encode(reading, &self.path, &signing))
                 .collect();

@@ -13,6 +13,7 @@
 pub mod judge;
 pub mod list;
 mod networks;
+mod order;
 mod silence;
 mod targets;
 mod watcher;
@@ -26,6 +27,7 @@ use ha_support::clock;
 
 use self::list::HostAddress;
 use self::networks::{Finding, Networks};
+use self::order::HostOrder;
 use self::targets::{Observer, Target};
 use self::watcher::Watcher;
 use super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
@@ -49,6 +51,7 @@ pub(crate) struct HostsPollster {
     interval: Duration,
     watcher: Watcher,
     networks: Networks,
+    order: HostOrder,
     /// The last round's probe counts, until `record` adds them to the metrics.
     probe_counts: attempt::Probes,
 }
@@ -84,6 +87,7 @@ impl HostsPollster {
             interval: context.interval,
             watcher: Watcher::start(observer, &settings.state_path, gateways.collect()),
             networks: Networks::default(),
+            order: HostOrder::default(),
             probe_counts: attempt::Probes::default(),
         }
     }
@@ -159,7 +163,8 @@ impl Pollster for HostsPollster {
         let findings = self
             .networks
             .record_round(&attempts, self.plan.count, self.interval);
-        let samples = self.build_samples(&findings, clock::utc());
+        let mut samples = self.build_samples(&findings, clock::utc());
+        self.order.sort(&mut samples);
         if samples.is_empty()
             && let Some(reason) = self.networks.reason_if_none_ever_replied()
         {

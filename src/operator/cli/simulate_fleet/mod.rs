@@ -367,7 +367,7 @@ impl Run<'_> {
     }
 }
 
-/// Returns what the observers find for each host that has started, in name order. `since_faults` is `None` until the
+/// Returns what the observers find for each host that has started, in the order of their starts. `since_faults` is `None` until the
 /// faults begin.
 fn probe_results(
     hosts: &[SimulatedHost],
@@ -388,7 +388,7 @@ fn probe_results(
             answers,
         });
     }
-    results.sort_unstable();
+    results.sort_unstable_by_key(|result| result.number);
     results
 }
 

@@ -161,7 +161,7 @@ pub(super) fn mtu_checks(storage_poll: &[Sample]) -> Vec<Sample> {
 }
 
 /// The result of probing a host.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct ProbeResult {
     pub(super) name: String,
     pub(super) number: u32,
@@ -172,21 +172,18 @@ pub(super) struct ProbeResult {
 /// Builds the samples of one round of an observer: one for each host, and one for each host and network. Hosts whose
 /// result is undecided are left out.
 pub(super) fn probe_samples(hosts: &[ProbeResult], now: UtcTime) -> Vec<Sample> {
-    let decided: Vec<(&ProbeResult, i64)> = hosts
-        .iter()
-        .filter_map(|host| host.answers.map(|answers| (host, i64::from(answers))))
-        .collect();
     let mut samples = Vec::new();
-    for &(host, volume) in &decided {
+    for host in hosts {
+        let Some(volume) = host.answers.map(i64::from) else {
+            continue;
+        };
         samples.push(Sample::of_host(
             meters::HOST_CONNECTIVITY,
             volume,
             &host.name,
             now,
         ));
-    }
-    for network in NETWORKS {
-        for &(host, volume) in &decided {
+        for network in NETWORKS {
             let details = metadata([
                 ("node", host.name.as_str().into()),
                 ("network", format!("{network}/16").into()),
