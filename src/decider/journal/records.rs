@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::amendments::{Changes, FleetAmendment, GuestAmendment, is_amendable};
 use super::columns::{self, decode, encode, unreadable};
 use super::error::JournalError;
-use super::upgrade::{IncidentRecord, ParsedIncident, parse_host, parse_incident};
+use super::upgrade::{ParsedIncident, parse_host, parse_incident};
 
 const RECORDS: SqlTable = table(
     "ha_decider_record",
@@ -185,6 +185,6 @@ fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
         ("opened_at", incident.opened_at.unix_micros().into()),
         ("fenced_at", fenced_at.into()),
         ("closed_at", closed_at.into()),
-        ("record", encode(&IncidentRecord::new(incident))?.into()),
+        ("record", encode(incident)?.into()),
     ])
 }

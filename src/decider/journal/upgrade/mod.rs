@@ -12,8 +12,8 @@ use ha_decider_core::{
     Entry, Goal, Hold, HostRecord, Incident, Instance, InstanceState, Phase, Stored, Write,
 };
 use ha_model::UtcTime;
+use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 
 // These texts are part of the old storage format. Do not update them when the current messages change.
 const OFF_MESSAGES: [&str; 2] = [
@@ -29,15 +29,6 @@ pub(super) struct ParsedIncident {
     pub(super) incident: Incident,
     is_converted: bool,
     has_set_maintenance: bool,
-}
-
-/// An incident as it is written.
-#[derive(Serialize)]
-pub(super) struct IncidentRecord<'a> {
-    #[serde(flatten)]
-    incident: &'a Incident,
-    /// 0.7 cannot parse a record without this list, and one of its deciders may take over during a rolling upgrade.
-    running: [&'a str; 0],
 }
 
 /// The fields that only the incidents of 0.3 and 0.4 use.
@@ -108,15 +99,6 @@ impl ParsedIncident {
         }
         stored.apply(Write::Incident(Box::new(self.incident)));
         writes
-    }
-}
-
-impl<'a> IncidentRecord<'a> {
-    pub(super) fn new(incident: &'a Incident) -> Self {
-        IncidentRecord {
-            incident,
-            running: [],
-        }
     }
 }
 

@@ -13,7 +13,7 @@ use ha_decider_sim::scenario::final_facts;
 use ha_decider_sim::world::trace::{Trace, starts_with_words};
 use ha_decider_sim::world::{Call, Seconds, World};
 
-use super::{IncidentRecord, parse_host, parse_incident};
+use super::{parse_host, parse_incident};
 
 const END: Seconds = 1000;
 
@@ -239,8 +239,7 @@ fn a_converted_incident_is_written_back_once_with_its_maintenance() {
     assert!(stored.hosts["n1"].has_maintenance);
     assert!(matches!(writes[..], [Write::Host(..), Write::Incident(_)]));
 
-    let written = json!(IncidentRecord::new(&stored.incidents["n1"]));
-    assert_eq!(written["running"], json!([]), "0.7 requires this field");
+    let written = json!(stored.incidents["n1"]);
     let records = json!({"fleet": {}, "hosts": stored.hosts, "incidents": {"n1": written}});
     assert_eq!(load(&records), (stored, Vec::new()));
 }
