@@ -18,3 +18,12 @@
   ansible.builtin.fail:
     msg: "{{ ceilometer_ha_database.stderr | default('compute-ha did not run') }}"
   when: ceilometer_ha_database.rc | default(1) != 0
+
+# An earlier release's decider may be unable to read the migrated tables. It then fails to start, instead of keeping the
+# lease.
+- name: Restart the other controllers' deciders after a migration
+  ansible.builtin.command: systemctl try-restart --no-block compute-ha-decider.service # noqa: command-instead-of-module
+  delegate_to: "{{ item }}"
+  loop: "{{ ceilometer_ha_fleet.deciders | difference([inventory_hostname]) }}"
+  changed_when: true
+  when: ceilometer_ha_database is changed and 'create or migrate the tables' in ceilometer_ha_database.stdout
