@@ -20,8 +20,8 @@ use crate::support::{rabbitmq, run};
 
 const CONTROLLERS: usize = 3;
 const FIRST_PORT: usize = 4953;
-/// Time in which every host reports its instances twice, after the last one has started.
-const WARM_UP: Duration = Duration::from_secs(70);
+/// Time in which the slowest readings of every host settle, after the last one has started.
+const WARM_UP: Duration = Duration::from_secs(130);
 const HOSTS_STARTED_PER_SECOND: u32 = 10;
 const OUTAGE: Duration = Duration::from_secs(120);
 /// The time reserved for the faults.
