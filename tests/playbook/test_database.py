@@ -87,7 +87,6 @@ class Disk(DatabaseTest):
 
     def test_kolla_ansibles_members_need_the_room_for_their_retention(self) -> None:
         self.write("hosts", f"[control]\non {LOCAL}\n[mariadb]\ndb {LOCAL}\n")
-        self.write("compact.yaml", "- udp://?format=compact\n# - notifier://\n")
         self.write("broker.yaml", "- udp://?format=compact\n- notifier://\n")
 
         def case(name: str, nodes: int, line: str = "", **variables: object) -> dict[str, object]:
@@ -100,8 +99,8 @@ class Disk(DatabaseTest):
         installed = {"shell": f"mkdir {data}/ceilometer_ha; touch --date='1 year ago' {data}/ceilometer_ha/db.opt"}
         (self.directory / "etc/kolla/mariadb").mkdir(parents=True)
         self.deploy([
-            case("small", 9, ceilometer_ha_pipeline=str(self.directory / "compact.yaml")), case("large", 99),
-            case("unchanged", 9, ceilometer_ha_pipeline=str(self.directory / "broker.yaml")),
+            case("small", 9, ceilometer_ha_pipeline=str(self.directory / "broker.yaml")), case("large", 99),
+            case("unchanged", 9, ceilometer_ha_options={"database": {"history_interval": 0}}),
             case("one day", 99, "binlog_expire_logs_seconds = 86400"),
             case("limited", 99, "max-binlog-total-size=9G"), case("forever", 0, "binlog_expire_logs_seconds = 0"),
             case("forced", 99, ceilometer_ha_force=True), full_log, case("openstack's log", 99),
