@@ -195,6 +195,18 @@ pub(crate) struct ReadingOrder {
     pub(crate) seq: i64,
 }
 
+impl ReadingOrder {
+    /// No reading is before this one, and none after [`Self::LAST`].
+    pub(crate) const FIRST: Self = ReadingOrder {
+        epoch: i64::MIN,
+        seq: i64::MIN,
+    };
+    pub(crate) const LAST: Self = ReadingOrder {
+        epoch: i64::MAX,
+        seq: i64::MAX,
+    };
+}
+
 /// The columns that identify a row of `resource`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ResourceKey {

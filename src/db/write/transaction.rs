@@ -160,13 +160,15 @@ impl Transaction {
     ) -> Result<CheckedRows<'a>, StoreError> {
         report.duplicates += self.drop_copies_of_kept_readings(&mut rows);
         self.set_arrival_times(&mut rows);
-        let registered = self.read_registrations_and_backdate(&mut rows).await?;
+        let mut registered = self.read_registrations_and_backdate(&mut rows).await?;
         let left_to_other_collectors = self.claim_hosts_or_drop_copies(&mut rows).await?;
         report.duplicates += left_to_other_collectors;
 
         let mut windows = self.load_windows_for_rows(&rows).await?;
         let mut new_message_ids = self.record_message_ids(&rows).await?;
         let mut deduplicated = batch::deduplicate(rows, &mut windows, &mut new_message_ids);
+        self.read_observers_registrations(&deduplicated, &mut registered)
+            .await?;
         self.reclassify_late_copies(&mut deduplicated, &registered)
             .await?;
         report.closed_gaps += batch::close_gaps(&mut windows);
@@ -264,7 +266,7 @@ impl Transaction {
             rows::retain_finite(&mut rows, &mut ignored_refusals);
         }
         self.set_arrival_times(&mut rows);
-        let registered = self.read_registrations_and_backdate(&mut rows).await?;
+        let mut registered = self.read_registrations_and_backdate(&mut rows).await?;
         self.claim_hosts_or_drop_copies(&mut rows).await?;
         let mut windows = self.load_windows_for_rows(&rows).await?;
         // Only plain samples are deduplicated by message ID, and there are none here.
@@ -272,6 +274,8 @@ impl Transaction {
         let mut deduplicated = batch::deduplicate(rows, &mut windows, &mut no_message_ids);
         // Treat duplicates as new: a reading that is already in history may not have updated its state yet.
         deduplicated.new.append(&mut deduplicated.duplicates);
+        self.read_observers_registrations(&deduplicated, &mut registered)
+            .await?;
         self.reclassify_late_copies(&mut deduplicated, &registered)
             .await?;
 

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use ha_model::{Received, UtcTime};
 use ha_wire::{PollPart, RepeatedFrame};
 
+use super::due::{DueSamples, seqs_of};
+use super::frame::{FrameSummary, KeptFrame, Timing};
 use super::instance_poll::ArrivingPoll;
-use super::series::{FrameSummary, KeptFrame, Series, Timing};
+use super::series::Series;
 use super::state_set::Interruption;
 use super::stored::{NewRegistration, Repeated, StoredReadings};
 use super::watermark::{Cadence, Registration, RowKey, Watermarks};
@@ -51,45 +53,6 @@ impl Arrival {
             interval: self.timing.interval,
             timeout_micros: self.timing.timeout,
         }
-    }
-}
-
-/// What must still be written for a host's kept frames: the samples that are due for history, and the sequence numbers
-/// for `ha_seen`, by which later copies are recognised as duplicates.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DueSamples {
-    pub(crate) epoch: i64,
-    /// The frames that began a history period, or that prompt the recording of the sequence numbers.
-    pub(crate) frames: Vec<KeptFrame>,
-    /// When the first of them arrived.
-    pub(crate) since: i64,
-    /// The sequence numbers of all frames that were accounted for since `ha_seen` was last written for them.
-    pub(crate) seqs: SeqSet,
-}
-
-impl DueSamples {
-    /// Adds a frame's sequence numbers, and returns whether any was new. If none was, the frame has already arrived on
-    /// another path. Whatever is due for another epoch is discarded.
-    fn add_seqs(&mut self, epoch: i64, frame: &RepeatedFrame) -> bool {
-        if self.epoch != epoch {
-            *self = DueSamples {
-                epoch,
-                ..DueSamples::default()
-            };
-        }
-        let mut is_new = false;
-        for seq in seqs_of(frame) {
-            is_new |= self.seqs.insert(seq);
-        }
-        self.seqs.close_gaps(MAX_GAPS);
-        is_new
-    }
-
-    fn add_frame(&mut self, kept: &KeptFrame, received_at: i64) {
-        if self.frames.is_empty() {
-            self.since = received_at;
-        }
-        self.frames.push(kept.clone());
     }
 }
 
@@ -619,14 +582,6 @@ fn position_of(
         .position(is_wanted)
         .map(|offset| first + offset)
         .ok_or(first)
-}
-
-/// The sequence numbers of a frame's readings.
-fn seqs_of(frame: &RepeatedFrame) -> impl Iterator<Item = u64> {
-    frame
-        .measurements
-        .iter()
-        .map(|(measurement, _)| measurement.seq)
 }
 
 /// Moves the frames that a series' registration accounts for into the publication. `timeout_min` is the timeout of the

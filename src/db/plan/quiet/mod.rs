@@ -28,6 +28,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+mod due;
+mod frame;
 mod host;
 mod instance_poll;
 mod series;
@@ -41,8 +43,9 @@ use foldhash::HashMap;
 use ha_model::Received;
 use ha_wire::RepeatedFrame;
 
+pub(crate) use self::due::DueSamples;
+pub(crate) use self::host::Arrival;
 use self::host::Host;
-pub(crate) use self::host::{Arrival, DueSamples};
 use self::instance_poll::{IncompletePoll, split_polls};
 pub(crate) use self::state_set::Interruption;
 pub(crate) use self::stored::{

@@ -123,6 +123,8 @@ pub(crate) struct StoredHost {
     pub(crate) seq: i64,
     pub(crate) observed_at: i64,
     pub(crate) rows: Vec<StoredRegistration>,
+    /// Whether the registrations of frames are yet to be read.
+    pub(crate) has_only_paths: bool,
 }
 
 /// A registration that has just been made.
@@ -161,6 +163,13 @@ impl StoredHost {
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
     pub(crate) fn original_arrival_of_replay(&self, reading: &AgentReading<'_>) -> Option<i64> {
+        self.arrival_before_stop(reading)
+            .filter(|_| reading.order.seq <= self.last_accounted_seq(reading))
+    }
+
+    /// When a reading should have arrived, if that was before its host stopped repeating itself. Only such a reading can be
+    /// a replay.
+    pub(crate) fn arrival_before_stop(&self, reading: &AgentReading<'_>) -> Option<i64> {
         let epoch = reading.order.epoch;
         if self.epoch != Some(epoch) {
             return None;
@@ -174,14 +183,11 @@ impl StoredHost {
         }
         let last_arrival = self.last_recorded_arrival(epoch)?;
 
-        // A replay arrives after the host has stopped, but its timestamp and its sequence number lie before that stop.
+        // A replay arrives after the host has stopped, but its timestamp lies before that stop.
         let has_stopped = last_arrival < reading.received_at - STOPPED_MICROS;
         let expected_arrival = observed_at.saturating_add(self.clock_offset);
         let was_taken_before_stop = expected_arrival <= last_arrival + ARRIVAL_JITTER_MICROS;
-        let is_replay = has_stopped
-            && was_taken_before_stop
-            && reading.order.seq <= self.last_accounted_seq(reading);
-        is_replay.then_some(expected_arrival)
+        (has_stopped && was_taken_before_stop).then_some(expected_arrival)
     }
 
     /// The latest time at which anything of this epoch can have arrived on any path, according to the registrations.

@@ -8,10 +8,11 @@
 //! 10:05. When a loss arrives at 10:05, the previous value must count as valid until then, or the change would seem to
 //! follow five minutes of silence.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use foldhash::HashSet;
-use ha_model::meters::{self, History};
+use ha_model::meters::{self, History, Resource};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
@@ -26,12 +27,7 @@ impl Transaction {
         &mut self,
         rows: &mut [Row<'_>],
     ) -> Result<RegisteredHosts, StoreError> {
-        let hosts = distinct(
-            rows.iter()
-                .filter_map(|row| Some(registrable_reading(row)?.reporter)),
-        );
-        let mut registered = self.read_stored_hosts(&hosts).await?;
-        registered.retain(|_, host| !host.rows.is_empty());
+        let registered = self.read_registrations(rows).await?;
         for row in rows {
             if registrable_reading(row).is_none() {
                 continue;
@@ -53,6 +49,64 @@ impl Transaction {
             }
         }
         Ok(registered)
+    }
+
+    /// Reads what is registered about the rows' hosts. An observer of a large fleet has thousands of registrations, so
+    /// most are left to [`Self::read_observers_registrations`], unless it may have restarted or been replayed.
+    async fn read_registrations(
+        &mut self,
+        rows: &[Row<'_>],
+    ) -> Result<RegisteredHosts, StoreError> {
+        let readings = || rows.iter().filter_map(registrable_reading);
+        let is_probe = |row: &&Row<'_>| {
+            let resource = meters::properties(&row.received.meter.name).resource;
+            matches!(resource, Resource::ProbedHost | Resource::ProbedNetwork)
+        };
+        let probes = rows.iter().filter(is_probe).filter_map(registrable_reading);
+        let observers = distinct(probes.map(|reading| reading.reporter));
+        let mut registered = self
+            .read_stored_hosts_from(&observers, ReadingOrder::LAST)
+            .await?;
+        for observer in registered.values_mut() {
+            observer.has_only_paths = true;
+        }
+        let needs_all = |reading: &AgentReading<'_>| {
+            registered.get(reading.reporter).is_none_or(|observer| {
+                observer.epoch != Some(reading.order.epoch)
+                    || observer.arrival_before_stop(reading).is_some()
+            })
+        };
+        let others = distinct(readings().filter(needs_all).map(|reading| reading.reporter));
+        registered.extend(self.read_stored_hosts(&others).await?);
+        registered.retain(|_, host| host.has_only_paths || !host.rows.is_empty());
+        Ok(registered)
+    }
+
+    /// Adds those registrations of the observers that may cover a state which the batch updates.
+    pub(crate) async fn read_observers_registrations(
+        &mut self,
+        deduplicated: &Deduplicated<'_>,
+        registered: &mut RegisteredHosts,
+    ) -> Result<(), StoreError> {
+        let mut rows = registered_rows(&deduplicated.new, registered);
+        // Those from RabbitMQ's live queue may still update their states.
+        rows.extend(registered_rows(&deduplicated.duplicates, registered));
+        rows.retain(|row| row.host.has_only_paths);
+        let keys = keys_of(&rows);
+        self.load_states_by_key(keys.clone()).await?;
+        let mut oldest_by_observer: BTreeMap<&str, ReadingOrder> = BTreeMap::new();
+        for key in keys {
+            if let Some(state) = self.cache.state(key) {
+                let oldest = oldest_by_observer
+                    .entry(key.reporter)
+                    .or_insert(state.run.order);
+                *oldest = state.run.order.min(*oldest);
+            }
+        }
+        for (observer, oldest) in oldest_by_observer {
+            registered.extend(self.read_stored_hosts_from(&[observer], oldest).await?);
+        }
+        Ok(())
     }
 
     /// Counts as duplicates the readings that a registration has already accounted for. Their sequence numbers may not

@@ -12,7 +12,7 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::plan::quiet::{
-    BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings,
+    BLOCK_READINGS, PATH_BLOCK, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings,
     StoredRegistration, WatermarkState,
 };
 use crate::plan::rows::ReadingOrder;
@@ -63,6 +63,16 @@ impl Transaction {
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
+        self.read_stored_hosts_from(hosts, ReadingOrder::FIRST)
+            .await
+    }
+
+    /// Like [`Self::read_stored_hosts`], without the registrations of frames that end before the reading `from`.
+    pub(crate) async fn read_stored_hosts_from(
+        &mut self,
+        hosts: &[&str],
+        from: ReadingOrder,
+    ) -> Result<HashMap<String, StoredHost>, StoreError> {
         let text = "SELECT observer, epoch, received_at - observed_at, seq, observed_at \
              FROM ha_observer_stored WHERE observer IN (*)";
         let agents: Vec<AgentRow> = self
@@ -78,12 +88,13 @@ impl Transaction {
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
              mark_path.path, mark_path.believed_for, {LAST_REPEAT_EARLIEST}, {LAST_REPEAT_LATEST}, {REPEAT_COUNT} \
              FROM {} {JOIN_MARK_PATH} \
-             WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
+             WHERE (steady.block = {PATH_BLOCK} OR (steady.epoch, steady.last_seq) >= (?, ?)) \
+             AND steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
             registration_rows(self.engine)
         );
         let rows: Vec<StoredRegistration> = self
             .session
-            .fetch_for(READ_OPERATION, &text, vec![], hosts)
+            .fetch_for(READ_OPERATION, &text, values![from.epoch, from.seq], hosts)
             .await?;
         for row in rows {
             let host = by_host.entry(row.key.reporter.clone()).or_default();
@@ -323,6 +334,7 @@ impl FromRow for AgentRow {
             seq: row.read()?,
             observed_at: row.read()?,
             rows: Vec::new(),
+            has_only_paths: false,
         };
         Ok(AgentRow(name, host))
     }

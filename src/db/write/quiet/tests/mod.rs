@@ -245,13 +245,17 @@ fn poll(emitter: &Emitter, host: &str, storage: i64, at: UtcTime) -> Vec<Reading
         host,
         at,
     );
-    let polls = [
+    let mut polls = [
         vec![
             Sample::of_host(meters::STORAGE_CONNECTIVITY, storage, host, at),
             rtt,
         ],
         vec![Sample::of_host(meters::HEARTBEAT, 0, host, at)],
     ];
+    // An observer's registrations are read in another way.
+    if ["changing", "dying"].contains(&host) {
+        polls[0].push(Sample::of_host(meters::HOST_CONNECTIVITY, 1, "unknown", at));
+    }
     let mut readings = Vec::new();
     for samples in polls {
         emitter.emit(Duration::from_secs(1), samples, |emitted| {
@@ -604,8 +608,8 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
             exact.rows(history).await,
             "{context}"
         );
-        let changes =
-            "SELECT meter, count(*) FROM ha_change WHERE observer = 'calm' GROUP BY meter";
+        let changes = "SELECT observer || meter, count(*) FROM ha_change WHERE observer = 'calm' OR observer = 'dying' AND meter NOT LIKE 'instance.%' \
+             GROUP BY observer, meter";
         assert_eq!(
             quiet.rows(changes).await,
             exact.rows(changes).await,
