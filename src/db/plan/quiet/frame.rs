@@ -158,7 +158,7 @@ pub(crate) struct KeptFrame {
     /// The timestamp of the frame before it in its run.
     pub(crate) previous_at: i64,
     /// Whether this is the first frame of a downsampling period, so that it may be due as a history sample.
-    pub(crate) begins_period: bool,
+    pub(super) begins_period: bool,
     /// Whether this is the first frame of a period of [`SEARCH_PERIOD_MICROS`]. In a host's most frequent series, such a
     /// frame prompts the recording of the kept frames' sequence numbers in `ha_seen`.
     pub(super) prompts_recording: bool,

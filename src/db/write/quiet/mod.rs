@@ -255,10 +255,9 @@ impl Transaction {
         // For each reading, the timestamp of the frame before its own.
         let mut previous_times = Vec::new();
         for kept in due.iter().flat_map(|(_, samples)| &samples.frames) {
-            if kept.begins_period {
-                readings.extend(kept.frame.readings());
-                previous_times.resize(readings.len(), kept.previous_at);
-            }
+            // Even a frame that begins no period supplies the first samples that were deferred.
+            readings.extend(kept.frame.readings());
+            previous_times.resize(readings.len(), kept.previous_at);
         }
         let messages: Vec<&Received> = readings.iter().collect();
         let mut ignored_refusals = Vec::new();
@@ -343,7 +342,9 @@ impl Transaction {
         };
         let cached = self.cache.state(key).cloned();
         let mut newest = match &cached {
-            Some(state) => state.in_history.map(|it| sample_at(it.at.max(previous_at))),
+            Some(state) => state
+                .in_history
+                .map(|sample| sample_at(sample.at.max(previous_at))),
             None if meters::properties(key.meter).is_uncached => Some(sample_at(previous_at)),
             None => return false,
         };

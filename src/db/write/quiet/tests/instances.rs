@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::RandomState;
 use std::time::Duration;
 
+use ha_config::HistorySettings;
 use ha_config::pipeline::Emitter;
 use ha_model::{Metadata, Reading, Sample, UtcTime, meters};
 use proptest::prelude::*;
@@ -200,7 +201,7 @@ impl Script {
             .or_insert_with(|| Emitter::new(host, 1, Metadata::new()));
         let mut readings = Vec::new();
         agent.emit(Duration::from_secs(30), samples, |emitted| {
-            readings = emitted
+            readings = emitted;
         });
         readings
     }
@@ -355,4 +356,29 @@ async fn an_unchanged_poll_is_stored_once_more_for_a_deferred_first_sample() {
     assert_eq!(script.written_at("a").await, 90);
     let sampled = "SELECT DISTINCT resource.resource_id, 0 FROM sample JOIN resource ON internal_id = sample.resource_id";
     assert_eq!(script.cloud.rows(sampled).await.len(), 3);
+}
+
+#[tokio::test]
+async fn a_kept_frame_supplies_a_deferred_first_sample_before_its_period_ends() {
+    let mut script = Script::new().await;
+    let agent = Emitter::new("n", 1, Metadata::new());
+    let samples = "SELECT '', count(*) FROM sample";
+    script.cloud.collectors[0]
+        .database
+        .set_history(HistorySettings {
+            interval: Some(Duration::from_hours(24)),
+            ..HistorySettings::EVERYTHING
+        });
+    for second in 0..45 {
+        script.advance_to(second).await;
+        if second == 10 {
+            let defer = "DELETE FROM sample; UPDATE ha_state_stored SET history_at = NULL";
+            script.cloud.run(defer).await;
+        }
+        let storage = Sample::of_host(meters::STORAGE_CONNECTIVITY, 1, "n", script.now());
+        agent.emit(Duration::from_secs(1), vec![storage], |readings| {
+            script.send(0, &readings);
+        });
+    }
+    assert_eq!(script.cloud.rows(samples).await[0].1, 1);
 }
