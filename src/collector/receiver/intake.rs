@@ -335,7 +335,7 @@ impl Inlet {
             };
             self.0.with_repeats(|repeats| {
                 if let Err(refused) = repeats.push(queued) {
-                    without_room.push(refused);
+                    without_room.push(*refused);
                 }
                 if is_urgent {
                     repeats.mark_urgent(host, at);

@@ -104,10 +104,10 @@ pub(super) struct RepeatQueue {
 
 impl RepeatQueue {
     /// Adds a frame, or returns it if the queue or the sender's share of it is full.
-    pub(super) fn push(&mut self, queued: QueuedFrame) -> Result<(), RepeatedFrame> {
+    pub(super) fn push(&mut self, queued: QueuedFrame) -> Result<(), Box<RepeatedFrame>> {
         let size = size_of_frame(&queued.frame);
         if !self.has_room(queued.sender, size) {
-            return Err(queued.frame);
+            return Err(Box::new(queued.frame));
         }
         self.load.add_load(size);
         let sender_load = self.load_by_sender.entry(queued.sender).or_default();

@@ -57,7 +57,11 @@ mod tests {
             };
             let mut samples: Vec<Sample> = resources.iter().map(sample).collect();
             order.sort(&mut samples);
-            Vec::from_iter(samples.into_iter().map(|sample| sample.resource_id)).join(" ")
+            let resources: Vec<String> = samples
+                .into_iter()
+                .map(|sample| sample.resource_id)
+                .collect();
+            resources.join(" ")
         };
         assert_eq!(sorted(&["b", "c", "b/n", "c/n"]), "b b/n c c/n");
         assert_eq!(

@@ -98,10 +98,11 @@ impl Downsampling {
         meters: impl Iterator<Item = &'m str>,
         interval: Option<i64>,
     ) -> Option<i64> {
-        let periods: Vec<Self> = meters.map(|meter| self.for_meter(meter)).collect();
-        let omits_any = periods.iter().any(|it| it.period(interval).is_some());
-        let shortest = periods.iter().map(|it| it.period_micros).min();
-        shortest.filter(|_| omits_any)
+        let rules: Vec<Self> = meters.map(|meter| self.for_meter(meter)).collect();
+        if rules.iter().all(|rule| rule.period(interval).is_none()) {
+            return None;
+        }
+        rules.iter().map(|rule| rule.period_micros).min()
     }
 
     /// Whether two timestamps of a host lie in different periods.

@@ -299,8 +299,10 @@ impl Series {
 
     /// The polling interval, if the frames are instance polls.
     fn instance_poll_interval(&self) -> Option<i64> {
-        let interval = self.timing.interval.filter(|_| self.is_instance_poll)?;
-        Some(interval.max(1))
+        if !self.is_instance_poll {
+            return None;
+        }
+        Some(self.timing.interval?.max(1))
     }
 
     /// Whether an instance poll was taken a whole number of intervals after the first of its run. Other frames always are.

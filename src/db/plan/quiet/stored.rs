@@ -163,8 +163,9 @@ impl StoredHost {
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
     pub(crate) fn original_arrival_of_replay(&self, reading: &AgentReading<'_>) -> Option<i64> {
-        self.arrival_before_stop(reading)
-            .filter(|_| reading.order.seq <= self.last_accounted_seq(reading))
+        let expected_arrival = self.arrival_before_stop(reading)?;
+        let is_accounted_for = reading.order.seq <= self.last_accounted_seq(reading);
+        is_accounted_for.then_some(expected_arrival)
     }
 
     /// When a reading should have arrived, if that was before its host stopped repeating itself. Only such a reading can be

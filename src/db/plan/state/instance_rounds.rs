@@ -125,8 +125,10 @@ pub(crate) fn update_rounds(
 /// If one reporter's changes include a whole round, confirms its instances, so that their rows are written only once.
 pub(crate) fn confirm_whole_round(changes: &mut [(StateKey<'_>, StateChange<'_, '_>)]) {
     let newest_round = changes.iter().find_map(|(key, change)| {
-        let is_new_round = key.meter == meters::INSTANCE_ROUND.name && change.has_advanced;
-        let (row, _) = change.shown.filter(|_| is_new_round)?;
+        if key.meter != meters::INSTANCE_ROUND.name || !change.has_advanced {
+            return None;
+        }
+        let (row, _) = change.shown?;
         parse_round(row)
     });
     let Some((_, round)) = newest_round else {
