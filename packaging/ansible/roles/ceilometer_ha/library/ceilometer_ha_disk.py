@@ -15,7 +15,7 @@ GB, DAY = 1e9, 86400
 LOG_BYTES_PER_SECOND, LOG_BYTES_PER_HOST_SECOND = 20 * GB / (14 * DAY), 0.5 * GB / (14 * DAY)
 TABLE_BYTES_PER_HOST = 0.05 * GB
 # From "Binary log" in docs/reference/database.md, if the collectors write every unchanged reading.
-UNCHANGED_BYTES_PER_HOST_SECOND = 0.8 * GB / DAY
+UNCHANGED_BYTES_PER_HOST_SECOND = 2 * GB / DAY
 # MySQL logs unless that is turned off, under this name and for this long. MariaDB logs only on request, and forever.
 MYSQL_INDEX, MYSQL_RETENTION = "binlog.index", 30 * DAY
 
