@@ -52,7 +52,11 @@ mod tests {
         let emitter = Emitter::new("node-1", 1, Metadata::new());
         emitter.emit(Duration::from_secs(1), samples.collect(), |readings| {
             for run in readings.chunk_by(may_share_datagram) {
-                runs.push(run.iter().map(|it| it.sample.resource_id.clone()).collect());
+                runs.push(
+                    run.iter()
+                        .map(|reading| reading.sample.resource_id.clone())
+                        .collect(),
+                );
             }
         });
         runs

@@ -101,7 +101,9 @@ impl ArrivingPoll {
             && let Some(first_seq) = round.seq.checked_sub(instances.into())
         {
             let measurements = self.frames.iter().flat_map(|frame| &frame.measurements);
-            measurements.map(|(it, _)| it.seq).eq(first_seq..=round.seq)
+            measurements
+                .map(|(measurement, _)| measurement.seq)
+                .eq(first_seq..=round.seq)
         } else {
             false
         }

@@ -121,10 +121,14 @@ impl Transaction {
         for row in rows {
             let readings = by_host.entry(row.host).or_default();
             readings.arrivals.insert(row.order, row.received_at);
-            let of_instance = row.is_instance.then_some(row.order);
-            readings.newest_instance = readings.newest_instance.max(of_instance);
-            let unsampled = of_instance.filter(|_| !row.has_sample);
-            readings.newest_unsampled_instance = readings.newest_unsampled_instance.max(unsampled);
+            if row.is_instance {
+                let order = Some(row.order);
+                readings.newest_instance = readings.newest_instance.max(order);
+                if !row.has_sample {
+                    readings.newest_unsampled_instance =
+                        readings.newest_unsampled_instance.max(order);
+                }
+            }
         }
         Ok(by_host)
     }
