@@ -69,6 +69,8 @@ struct CheckedRows<'a> {
     windows: Windows<'a>,
     /// The registrations of the rows' hosts.
     registered: RegisteredHosts,
+    /// The indexes of the new rows that may only update their states, because their history is already decided.
+    state_only: HashSet<usize>,
 }
 
 impl Transaction {
@@ -96,6 +98,7 @@ impl Transaction {
             deduplicated,
             mut windows,
             registered,
+            state_only,
         } = self.separate_duplicates(rows, report).await?;
         refused.extend_from_slice(&deduplicated.refused);
         count_held_back(&deduplicated.new, report);
@@ -105,12 +108,13 @@ impl Transaction {
         let changes = self.plan_state_changes(&deduplicated, report).await?;
 
         // Write history, current state and the deduplication records.
-        let samples = self.select_samples(
+        let mut samples = self.select_samples(
             &deduplicated.new,
             &changes.history,
             &registered,
             &mut windows,
         );
+        samples.retain(|row| !state_only.contains(&row.index));
         report.is_downsampled = !self.downsampling.keeps_every_reading();
         report.thinned += deduplicated.new.len() - samples.len();
         self.put_history(&samples).await?;
@@ -178,16 +182,19 @@ impl Transaction {
         let is_from_live_queue = |row: &mut Row<'_>| {
             row.live().is_some() && row.received.path.as_deref().is_some_and(is_broker)
         };
+        let mut state_only = HashSet::new();
         if self.uses_quiet_route {
-            deduplicated
-                .new
-                .extend(deduplicated.duplicates.extract_if(.., is_from_live_queue));
+            for row in deduplicated.duplicates.extract_if(.., is_from_live_queue) {
+                state_only.insert(row.index);
+                deduplicated.new.push(row);
+            }
             self.drop_instance_copies(&mut deduplicated).await?;
         }
         Ok(CheckedRows {
             deduplicated,
             windows,
             registered,
+            state_only,
         })
     }
 
