@@ -18,7 +18,7 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo};
-use lapin::{Channel, Connection, ConnectionProperties, Consumer};
+use lapin::{Channel, Connection, ConnectionProperties, Consumer, ErrorKind};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -142,7 +142,7 @@ impl Broker {
             properties,
         )
         .await
-        .map_err(|error| self.login_error(member, error))
+        .map_err(|error| self.login_error(member, restore_disconnect(error)))
     }
 
     /// Classifies a failed login by the broker's reply.
@@ -301,6 +301,17 @@ impl Link {
     }
 }
 
+/// Reports a stream that failed before the login began as a disconnect. lapin's I/O thread starts reading first, and
+/// keeps only the connection's state of an error that early.
+fn restore_disconnect(login_error: lapin::Error) -> lapin::Error {
+    match login_error.kind() {
+        ErrorKind::InvalidConnectionState(_) => {
+            io::Error::from(io::ErrorKind::ConnectionAborted).into()
+        }
+        _ => login_error,
+    }
+}
+
 /// Awaits a broker reply for at most `limit`. `doing` becomes the error message.
 pub async fn in_time<T>(
     doing: impl Display,
@@ -317,5 +328,20 @@ pub async fn in_time<T>(
             doing: doing.to_string(),
             limit,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lapin::ConnectionState;
+
+    use super::*;
+
+    #[test]
+    fn a_stream_that_fails_before_the_login_is_explained_as_a_disconnect() {
+        let early: lapin::Error = ErrorKind::InvalidConnectionState(ConnectionState::Error).into();
+        assert_eq!(tls::explain_disconnect(&early), None);
+        let reason = tls::explain_disconnect(&restore_disconnect(early)).unwrap();
+        assert!(reason.contains("client certificate"), "{reason}");
     }
 }
