@@ -218,8 +218,8 @@ impl KnownFrames {
         let first = measurements.first()?;
         let is_newer = first.seq > known.first_seq;
         let seconds_apart = first.observed_at.seconds_since(known.observed_at);
-        let is_previous_valid =
-            seconds_apart <= known.valid_for_seconds || known.poll_part != PollPart::None;
+        let is_part_of_poll = matches!(known.poll_part, PollPart::States | PollPart::End);
+        let is_previous_valid = seconds_apart <= known.valid_for_seconds || is_part_of_poll;
         let has_same_length = measurements.len() == known.roles.len();
         let may_be_repeat = is_newer && is_previous_valid && has_same_length;
         if !may_be_repeat {
@@ -332,7 +332,7 @@ fn hash_states(
 #[cfg(test)]
 mod tests {
     use ha_config::pipeline::Emitter;
-    use ha_model::{Metadata, Proof, Sample, Secret};
+    use ha_model::{Metadata, Proof, Sample, Secret, Volume, metadata};
     use ha_support::clock;
     use ha_wire::Signing;
 
@@ -345,13 +345,24 @@ mod tests {
     }
 
     impl Host {
+        fn new() -> Self {
+            Host {
+                emitter: Emitter::new("node-1", 1, Metadata::new()),
+                known: KnownFrames::default(),
+                began: clock::now(),
+            }
+        }
+
         fn frame(&self, storage: i64, second: i64) -> Vec<u8> {
             let at = UtcTime::from_unix_micros(second * 1_000_000);
             let sample = |meter, volume| Sample::of_host(meter, volume, "node-1", at);
-            let samples = vec![
+            self.frame_of(vec![
                 sample(meters::STORAGE_CONNECTIVITY, storage),
                 sample(meters::GATEWAY_RTT, 100 + second),
-            ];
+            ])
+        }
+
+        fn frame_of(&self, samples: Vec<Sample>) -> Vec<u8> {
             let signing = Signing::new("test", Secret::new("secret"));
             let mut frames = Vec::new();
             self.emitter
@@ -385,11 +396,7 @@ mod tests {
 
     #[test]
     fn frames_are_deferred_only_if_they_repeat_the_same_states_without_gaps() {
-        let mut host = Host {
-            emitter: Emitter::new("node-1", 1, Metadata::new()),
-            known: KnownFrames::default(),
-            began: clock::now(),
-        };
+        let mut host = Host::new();
         let replayed = host.frame(0, 0);
         for (second, storage, expected) in [
             (0_u8, 1, "decoded"),
@@ -416,6 +423,21 @@ mod tests {
             );
             assert_eq!(host.receive(&frame, second.into()), "decoded");
             assert_eq!(host.receive(&replayed, second.into()), "decoded");
+        }
+    }
+
+    #[test]
+    fn an_instance_poll_repeats_an_expired_one_but_an_event_does_not() {
+        for (key, expected) in [("name", "urgent"), ("event", "decoded")] {
+            let mut host = Host::new();
+            let outcomes = [0_u8, 60].map(|second| {
+                let at = UtcTime::from_unix_micros(i64::from(second) * 1_000_000);
+                let details = metadata([("host", "node-1".into()), (key, "started".into())]);
+                let state = Sample::new(meters::INSTANCE_STATE, Volume::Int(1), "a", at, details);
+                let frame = host.frame_of(vec![state]);
+                host.receive(&frame, second.into())
+            });
+            assert_eq!(outcomes, ["decoded", expected], "{key}");
         }
     }
 }
