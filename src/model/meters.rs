@@ -107,6 +107,13 @@ pub enum Resource {
     Other,
 }
 
+impl Resource {
+    /// Whether the meter holds the result of an external probe.
+    pub fn is_probed(self) -> bool {
+        matches!(self, ProbedHost | ProbedNetwork)
+    }
+}
+
 /// How often a meter's readings are copied to history. `history_interval` and `sparse_history` are options of the
 /// collector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -186,6 +193,16 @@ pub fn sql_list(condition: impl Fn(&Properties) -> bool) -> String {
         .filter(|(_, properties)| condition(properties));
     let quoted: Vec<String> = matching.map(|(name, _)| format!("'{name}'")).collect();
     quoted.join(", ")
+}
+
+/// The meters of external probes, as an SQL list.
+pub fn probe_list() -> String {
+    sql_list(|meter| meter.resource.is_probed())
+}
+
+/// The meters that exist only for history, as an SQL list. They are two thirds of all states, and no status shows them.
+pub fn history_only_list() -> String {
+    sql_list(|meter| meter.history == Only)
 }
 
 /// Returns properties with all flags off. The methods below each set one, as in `meter(OwnHost, Sparse).state()`.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ha_model::meters::{self, History, Resource};
+use ha_model::meters::{self, Resource};
 use ha_model::{
     CollectorRow, Fleet, PathRow, Place, ReadingStatus, ReporterRow, Rival, RoundRow, StateRow,
     UtcTime,
@@ -153,7 +153,7 @@ async fn read_reporters(
 /// The queries for the paths, rounds, agent records and states of a list of reporters. [`fetch_for_names`] fills in the
 /// names where a query has `IN (*)`.
 fn queries_for_reporters(engine: Engine) -> [String; 4] {
-    let unshown = unshown_meters();
+    let unshown = meters::history_only_list();
     let condition = format!("observer IN (*) AND meter NOT IN ({unshown})");
     let states = states_query_where(DETAIL_COLUMNS, &condition);
     [
@@ -165,11 +165,6 @@ fn queries_for_reporters(engine: Engine) -> [String; 4] {
         format!("{} WHERE agent.observer IN (*)", reporters_query().as_str()),
         states.as_str().to_owned(),
     ]
-}
-
-/// The meters that exist only for history, as an SQL list. They are two thirds of all states, and no status shows them.
-pub(super) fn unshown_meters() -> String {
-    meters::sql_list(|meter| meter.history == History::Only)
 }
 
 /// The meters that describe the sending host, as an SQL list.

@@ -6,12 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use futures_util::future::try_join;
-use ha_model::meters::{self, Resource};
+use ha_model::meters;
 use ha_model::{Fleet, GatewayStatus, InstanceCounts, LivenessRows, StateRow};
 
-use super::fleet::{
-    self, DETAIL_COLUMNS, Extent, own_host_meters, states_query_where, unshown_meters,
-};
+use super::fleet::{self, DETAIL_COLUMNS, Extent, own_host_meters, states_query_where};
 use super::liveness;
 use super::name_lists::fetch_for_names;
 use crate::connection::ManagedConnection;
@@ -81,7 +79,10 @@ async fn read_instances_and_probes(
     session: &mut DbSession,
 ) -> Result<(Vec<Instance>, Vec<StateRow>), StoreError> {
     let instances = session.fetch_all(OPERATION, INSTANCES, vec![]).await?;
-    let probes = states_query_where(DETAIL_COLUMNS, &format!("meter IN ({})", probe_meters()));
+    let probes = states_query_where(
+        DETAIL_COLUMNS,
+        &format!("meter IN ({})", meters::probe_list()),
+    );
     Ok((
         instances,
         session.fetch_all(OPERATION, probes, vec![]).await?,
@@ -93,19 +94,15 @@ async fn read_remaining(
     session: &mut DbSession,
     reporters: &[String],
 ) -> Result<Vec<StateRow>, StoreError> {
-    let left_out = [own_host_meters(), probe_meters(), unshown_meters()].join(", ");
+    let left_out = [
+        own_host_meters(),
+        meters::probe_list(),
+        meters::history_only_list(),
+    ]
+    .join(", ");
     let condition = format!("observer IN (*) AND meter NOT IN ({left_out})");
     let text = states_query_where(DETAIL_COLUMNS, &condition);
     fetch_for_names(session, OPERATION, text.as_str(), reporters).await
-}
-
-fn probe_meters() -> String {
-    meters::sql_list(|meter| {
-        matches!(
-            meter.resource,
-            Resource::ProbedHost | Resource::ProbedNetwork
-        )
-    })
 }
 
 /// Counts the instances of each host that polls them, reaches all its storage, and has only plain instances that no

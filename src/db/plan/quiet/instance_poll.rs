@@ -10,6 +10,8 @@ use std::hash::BuildHasher as _;
 use ha_model::{Received, UtcTime, as_count};
 use ha_wire::{FrameContent, PollPart, RepeatedFrame};
 
+use super::due::seqs_of;
+
 /// The maximum number of frames in a poll. Through RabbitMQ, each instance has a frame of its own.
 const FRAMES_MAX: usize = 4096;
 
@@ -100,10 +102,8 @@ impl ArrivingPoll {
             && let Some(instances) = as_count(round.volume)
             && let Some(first_seq) = round.seq.checked_sub(instances.into())
         {
-            let measurements = self.frames.iter().flat_map(|frame| &frame.measurements);
-            measurements
-                .map(|(measurement, _)| measurement.seq)
-                .eq(first_seq..=round.seq)
+            let seqs = self.frames.iter().flat_map(seqs_of);
+            seqs.eq(first_seq..=round.seq)
         } else {
             false
         }

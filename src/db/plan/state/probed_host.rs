@@ -9,12 +9,7 @@ use ha_model::meters::{self, Resource};
 
 /// The SQL condition that `meter` is an external probe, or reports a failed one.
 pub(crate) fn meter_condition() -> String {
-    let probes = meters::sql_list(|meter| {
-        matches!(
-            meter.resource,
-            Resource::ProbedHost | Resource::ProbedNetwork
-        )
-    });
+    let probes = meters::probe_list();
     format!("meter IN ({probes}, '{}')", meters::POLLSTER_FAILED.name)
 }
 

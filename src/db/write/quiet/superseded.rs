@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use foldhash::HashSet;
-use ha_model::meters::{self, History, Resource};
+use ha_model::meters::{self, History};
 
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, EpochKey, KnownState, StateKey, Windows, distinct};
@@ -59,8 +59,9 @@ impl Transaction {
     ) -> Result<RegisteredHosts, StoreError> {
         let readings = || rows.iter().filter_map(registrable_reading);
         let is_probe = |row: &&Row<'_>| {
-            let resource = meters::properties(&row.received.meter.name).resource;
-            matches!(resource, Resource::ProbedHost | Resource::ProbedNetwork)
+            meters::properties(&row.received.meter.name)
+                .resource
+                .is_probed()
         };
         let probes = rows.iter().filter(is_probe).filter_map(registrable_reading);
         let observers = distinct(probes.map(|reading| reading.reporter));

@@ -7,7 +7,7 @@
 //! [`BLOCK_READINGS`], and a registration has one row for each block that its frame touches.
 
 use foldhash::HashMap;
-use ha_model::meters::{self, History};
+use ha_model::meters;
 use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
@@ -111,7 +111,7 @@ impl Transaction {
         let text = format!(
             "SELECT observer, epoch, seq, received_at, meter = 'instance.state', history_at \
              FROM ha_state_stored WHERE observer IN (*) AND meter NOT IN ({})",
-            meters::sql_list(|meter| meter.history == History::Only)
+            meters::history_only_list()
         );
         let rows: Vec<StoredReading> = self
             .session
