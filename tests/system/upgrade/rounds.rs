@@ -17,6 +17,17 @@ const LATER_ROUNDS: &str = "UPDATE ha_round SET first_seq = first_seq + 300, cou
      volumes = coalesce((SELECT replace('{\"@\":0.25}', '@', min(round_place)) FROM ha_state_stored AS state \
      WHERE meter = 'storage_gateway.rtt' AND state.observer = ha_round.observer AND state.round = ha_round.round), '{}')";
 
+const HIDDEN_COLUMNS: &str = "SELECT observer, meter, resource_id, believed_for, history_at, since_epoch, since_seq \
+     FROM ha_state_stored ORDER BY 1, 2, 3";
+
+/// What those columns meant before the migration, once every round is newer than its states.
+const HIDDEN_COLUMNS_WITH_ROUNDS: &str = "SELECT state.observer, meter, resource_id, \
+     coalesce(poll.believed_for, state.believed_for), \
+     CASE WHEN poll.observed_at > history_at THEN poll.observed_at ELSE history_at END, \
+     CASE WHEN volumes = replace('{\"@\":0.25}', '@', round_place) THEN poll.epoch ELSE since_epoch END, \
+     CASE WHEN volumes = replace('{\"@\":0.25}', '@', round_place) THEN first_seq + round_place ELSE since_seq END \
+     FROM ha_state_stored AS state LEFT JOIN ha_round AS poll USING (observer, round) ORDER BY 1, 2, 3";
+
 /// Records two more repeats of every instance poll.
 const REPEATED_POLLS: &str = "UPDATE ha_state_stored SET round_place = coalesce(round_place, 0) + 200, \
      round_before = coalesce(round_before, 0) + 2, received_at = received_at + 3000, observed_at = observed_at + 4000 \
@@ -46,6 +57,17 @@ on_each_engine! {
         for changed in ["|0.25|", "|instance.state|"] {
             assert!(later.iter().any(|row| row.contains(changed) && !latest.contains(row)), "{changed}: {later:#?}");
         }
+    }
+
+    async fn the_columns_that_no_view_shows_follow_the_latest_round(scratch: Scratch) {
+        let mut scratch = scratch;
+        restore(&mut scratch, "0.7").await;
+        scratch.run(&format!("{LATER_ROUNDS}; UPDATE ha_round SET believed_for = 7000000")).await;
+        let expected = scratch.query_lines(HIDDEN_COLUMNS_WITH_ROUNDS).await;
+        Database::dbsync(&scratch.url).await.unwrap();
+        assert_same_lines(&scratch.query_lines(HIDDEN_COLUMNS).await, &expected, "0.7");
+        let in_rounds = expected.iter().filter(|row| row.contains("|7000000|")).count();
+        assert!(0 < in_rounds && in_rounds < expected.len(), "{expected:#?}");
     }
 
     async fn a_corrupt_round_and_an_operators_view_of_it_do_not_stop_the_migration(scratch: Scratch) {
