@@ -147,7 +147,7 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
 fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
     match ending {
         Ending::Cancelled | Ending::Recovered if incident.is_drain() => "situation-drain-ended",
-        Ending::Recovered if incident.is_alarm() => "situation-guests-back",
+        Ending::Cancelled | Ending::Recovered if incident.is_alarm() => "situation-alarm-ended",
         Ending::Cancelled if incident.drill.is_some() => "situation-drill-stopped",
         Ending::Cancelled => "situation-cancelled",
         Ending::Recovered => "situation-recovered",
@@ -186,6 +186,8 @@ fn open_situation_key(incident: &Incident, instance_count: usize, moved: usize) 
 
 #[cfg(test)]
 mod tests {
+    use ha_decider_core::Verdict;
+
     use super::*;
 
     #[test]
@@ -200,5 +202,15 @@ mod tests {
             situation(Language::English, &incident),
             "Powering the host on"
         );
+    }
+
+    #[test]
+    fn an_ended_alarm_claims_nothing_about_its_host_or_guests() {
+        let alarm = Incident {
+            verdict: Verdict::GuestsDown,
+            ..Incident::default()
+        };
+        let key = closed_situation_key(&alarm, Ending::Cancelled);
+        assert_eq!(key, "situation-alarm-ended");
     }
 }

@@ -43,8 +43,16 @@ pub(crate) fn update(state: &mut State, facts: &Facts, timer: Timer, report: &mu
         let alarm = state.stored.alarms.get(&name).cloned();
         match alarm {
             Some(alarm) if guests.is_empty() => {
-                let (ending, why) = describe_end(state, &alarm);
-                close(&mut state.stored, alarm, ending, why, timer, report);
+                // It is not `recovered`: nothing has checked the guests, which may still wait for their storage.
+                let why = describe_end(state, &alarm);
+                close(
+                    &mut state.stored,
+                    alarm,
+                    Ending::Cancelled,
+                    why,
+                    timer,
+                    report,
+                );
             }
             Some(alarm) => escalate(&mut state.stored, alarm, &guests, timer, report),
             None if guests.is_empty() => {}
@@ -88,17 +96,14 @@ pub(crate) fn answer(
 }
 
 /// Says why an alarm no longer names a guest.
-fn describe_end(state: &State, alarm: &Incident) -> (Ending, &'static str) {
+fn describe_end(state: &State, alarm: &Incident) -> &'static str {
     let watched = state.watch.hosts.get(&alarm.host);
     let is_host_taken_over = watched.is_some_and(|watched| watched.is_left_to_others);
     let mut guests = alarm.ledger.keys();
     if is_host_taken_over || guests.any(|id| is_being_started(&state.stored, id)) {
-        (
-            Ending::Cancelled,
-            "another incident has taken its guests over",
-        )
+        "another incident has taken its guests over"
     } else {
-        (Ending::Recovered, "no guest is known to be down any more")
+        "no guest is known to be down any more"
     }
 }
 

@@ -526,7 +526,7 @@ protection-unprotected = unprotected
 
 situation-prevent = To prevent the fence, run
 situation-guests-down = Guests that should run are down
-situation-guests-back = No guest that should run is down any more
+situation-alarm-ended = The alarm about guests that were down has ended
 situation-unfenced = The host is not fenced
 situation-back = The host came back by itself; the incident closes if it stays healthy
 situation-drill-preparing = Closing the host to new instances before the drill powers it off

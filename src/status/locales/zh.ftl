@@ -434,7 +434,7 @@ protection-unprotected = 未受保护
 
 situation-prevent = 如需阻止隔离，请运行
 situation-guests-down = 应当运行的虚拟机已停止运行
-situation-guests-back = 应当运行的虚拟机均已恢复
+situation-alarm-ended = 虚拟机停止运行的告警已结束
 situation-unfenced = 主机尚未隔离
 situation-back = 主机已自行恢复；若保持健康，事件将关闭
 situation-drill-preparing = 演练断电之前，正在禁止向该主机调度新实例
