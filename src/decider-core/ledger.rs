@@ -283,6 +283,10 @@ pub(crate) fn poll_survey(turn: &mut Turn<'_>, incident: Option<&Incident>, mut 
         // action history shows which. The guest is not started until that is known, so ask at once. For an instance in
         // error, the history shows whether its owner has tried to delete it, and whether its task is stale.
         for (id, entry) in unfinished_entries(turn, incident) {
+            // A guest is not stopped unless its history shows that nobody has started it.
+            if entry.goal == Goal::Stop {
+                ids_for_history.insert(id);
+            }
             let Some(server) = host_instances.server(id) else {
                 continue;
             };

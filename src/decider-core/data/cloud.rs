@@ -142,6 +142,9 @@ pub struct Server {
     /// For a traced instance, whether a user ordered its newest `stop` action, and no start has followed. Nova also
     /// stops instances on its own when their guest is down.
     pub is_stopped_by_user: Option<bool>,
+    /// For a traced instance, whether someone has started or rebooted it since its newest `evacuate` and `stop` actions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_started_since_evacuation: bool,
     /// For a traced instance, whether its newest action has failed. False if that is an evacuation, because an older
     /// request for the same evacuation may still be running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

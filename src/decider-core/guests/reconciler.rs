@@ -399,35 +399,23 @@ fn stop_guest(
     if host_instances.is_here(server) {
         return leave_stopped(turn, server, host_instances, entry);
     }
+    // The owner can start the instance between two surveys. Only its history then shows that the evacuation did not.
+    if server.is_started_since_evacuation {
+        entry.set(Goal::Start, turn.timer.now);
+        return Progress::Reached;
+    }
     if server.vm_state == "stopped" {
         entry.set(Goal::Off, turn.timer.now);
         return Progress::Reached;
     }
-    let action = Action::Stop {
-        instance: server.id.clone(),
-    };
-    // If the instance is active again after the decider's stop, someone has started it, so it should run after all.
-    if is_active_again_after(turn, &action, server) {
-        entry.set(Goal::Start, turn.timer.now);
-        return Progress::Reached;
-    }
-    if server.task_state.is_none() {
+    let is_history_read = server.is_stopped_by_user.is_some();
+    if is_history_read && server.task_state.is_none() {
+        let action = Action::Stop {
+            instance: server.id.clone(),
+        };
         turn.send_effect_with_retries(action, &format!("stopping {}", server.label()));
     }
     Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
-}
-
-/// Whether an instance is active although Nova has finished the decider's `stop`.
-fn is_active_again_after(turn: &Turn<'_>, stop: &Action, server: &Server) -> bool {
-    let Some(accepted) = turn
-        .finished_attempt(stop)
-        .filter(|ended| ended.result.is_ok())
-    else {
-        return false;
-    };
-    let survey = turn.memory.reads.last_survey();
-    let is_surveyed_since = survey.is_some_and(|survey| survey.sent_at > accepted.at);
-    is_surveyed_since && server.vm_state == "active" && server.task_state.is_none()
 }
 
 /// Ends the entry of an instance that should not run, and whose evacuation has failed. Its owner may start it later,

@@ -79,6 +79,7 @@ impl Nova {
         instance.owner.drop_pending_request(now);
         instance.server.task_state = Some(REBUILDING.to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
+        instance.server.is_started_since_evacuation = false;
         instance.server.has_last_request_failed = false;
         instance.server.is_last_request_delete = false;
         instance.server.evacuation_error = None;
@@ -110,6 +111,12 @@ impl Nova {
     pub(crate) fn is_moving(&self, id: &str) -> bool {
         self.evacuations_of(id)
             .any(|job| job.stage < Stage::Launched)
+    }
+
+    /// Whether a target host has rebuilt this instance, and Nova has yet to record it there.
+    pub(super) fn is_finishing_evacuation(&self, id: &str) -> bool {
+        self.evacuations_of(id)
+            .any(|job| job.stage == Stage::Launched)
     }
 
     /// Whether a target host has taken an evacuation of this instance, and has not yet launched the guest.

@@ -144,6 +144,7 @@ impl Instance {
         server.evacuation_error = None;
         server.evacuation_log = None;
         server.is_stopped_by_user = None;
+        server.is_started_since_evacuation = false;
         server.has_last_request_failed = false;
         server.is_last_request_delete = false;
         server
@@ -448,11 +449,17 @@ impl Nova {
             if !is_included {
                 continue;
             }
-            if ids_with_history.contains(id) {
-                servers.push(instance.server_with_history());
+            let mut server = if ids_with_history.contains(id) {
+                instance.server_with_history()
             } else {
-                servers.push(instance.server_without_history());
+                instance.server_without_history()
+            };
+            // Nova ends the rebuild of a stopped instance by marking it as active, and then stopping it.
+            if server.vm_state == "stopped" && self.is_finishing_evacuation(id) {
+                server.vm_state = "active".to_owned();
+                server.task_state = Some("powering-off".to_owned());
             }
+            servers.push(server);
         }
         let migrations = self.related_migrations(host, &servers);
         Inventory {

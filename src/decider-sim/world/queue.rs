@@ -58,6 +58,11 @@ impl Nova {
         if !is_detach {
             instance.server.task_state = Some(task_of(action).to_owned());
         }
+        match action {
+            "start" | "reboot" => instance.server.is_started_since_evacuation = true,
+            "stop" => instance.server.is_started_since_evacuation = false,
+            _ => {}
+        }
         instance.requests.push((self.now, action.to_owned()));
         self.queues.push(QueuedRequest {
             host: instance.host().to_owned(),

@@ -434,6 +434,7 @@ impl Nova {
             Ok(actions) => actions,
         };
         server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
+        server.is_started_since_evacuation = is_started_since_evacuation(&actions);
         server.has_last_request_failed = has_last_request_failed(&actions);
         server.is_last_request_delete = is_last_request_delete(&actions);
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
@@ -525,6 +526,15 @@ fn is_stopped_by_user(actions: &[InstanceAction]) -> bool {
     last_power_action.is_some_and(|action| action.name == "stop" && action.has_user)
 }
 
+/// Returns [`Server::is_started_since_evacuation`] for an action history, newest first.
+fn is_started_since_evacuation(actions: &[InstanceAction]) -> bool {
+    actions
+        .iter()
+        .map(|action| action.name.as_str())
+        .take_while(|name| !matches!(*name, "evacuate" | "stop"))
+        .any(|name| matches!(name, "start" | "reboot"))
+}
+
 /// Returns [`Server::has_last_request_failed`] for an action history, newest first.
 fn has_last_request_failed(actions: &[InstanceAction]) -> bool {
     let newest = actions.first();
@@ -575,6 +585,21 @@ mod tests {
     fn action(name: &str, message: Option<&str>) -> InstanceAction {
         let row = json!({"action": name, "start_time": "2030-01-01T00:00:00", "message": message});
         records::parse_action(&row).unwrap()
+    }
+
+    #[test]
+    fn only_a_start_after_the_last_evacuation_and_stop_counts() {
+        for (history, expected) in [
+            ("start evacuate stop create", true),
+            ("attach_volume reboot evacuate", true),
+            ("start stop evacuate", true),
+            ("stop start evacuate", false),
+            ("evacuate start stop create", false),
+            ("", false),
+        ] {
+            let actions: Vec<_> = history.split(' ').map(|name| action(name, None)).collect();
+            assert_eq!(is_started_since_evacuation(&actions), expected, "{history}");
+        }
     }
 
     #[test]

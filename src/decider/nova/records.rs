@@ -183,6 +183,7 @@ impl ServerFields {
             evacuation_log: None,
             open_rebuilds: None,
             is_stopped_by_user: None,
+            is_started_since_evacuation: false,
             has_last_request_failed: false,
             is_last_request_delete: false,
             last_request: None,
