@@ -467,7 +467,9 @@ impl Instance {
 
         let (state, detail) = match (self.state, entry.goal, guest) {
             (State::Moved, Goal::Done, _) => (State::Recovered, format!("running on {host}")),
-            (State::Moved, Goal::Off, _) => (State::Recovered, format!("stopped on {host}")),
+            (State::Moved, Goal::Off, _) => {
+                (State::Recovered, format!("{} on {host}", server.vm_state))
+            }
             (_, Goal::Start, Some(guest)) if guest.state == GuestState::IoError => {
                 (State::Moved, format!("on {host}, with I/O errors"))
             }
