@@ -147,7 +147,7 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
 fn closed_situation_key(incident: &Incident, ending: Ending) -> &'static str {
     match ending {
         Ending::Cancelled | Ending::Recovered if incident.is_drain() => "situation-drain-ended",
-        Ending::Cancelled | Ending::Recovered if incident.is_alarm() => "situation-alarm-ended",
+        Ending::Cancelled if incident.is_alarm() => "situation-alarm-ended",
         Ending::Cancelled if incident.drill.is_some() => "situation-drill-stopped",
         Ending::Cancelled => "situation-cancelled",
         Ending::Recovered => "situation-recovered",
