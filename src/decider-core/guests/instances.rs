@@ -466,9 +466,9 @@ impl Instance {
         let has_ended = status == "failed"
             || has_failed_unclaimed
             || is_open_on_fenced_target(migration, server, host_instances);
-        // The record still looks open, but Nova has given up on the instance or its state was reset.
-        let is_open_but_idle = migration.is_open() && server.is_idle_in_error();
-        if !has_ended && !is_open_but_idle {
+        // Nova may have given up on the instance, or its state was reset, while the record still looks open. It may even
+        // say `completed`: a starting nova-compute on the old host sets that, whatever has become of the evacuation.
+        if !has_ended && !server.is_idle_in_error() {
             return Change::to(State::Moving);
         }
 
