@@ -145,8 +145,10 @@ impl Evidence<'_> {
             Some(guest) if guest.is_active() => !guest.is_current && server.vm_state == "stopped",
             Some(guest) => is_in_error && self.has_stopped_recently(guest),
             None if !self.list.is_complete => was_down,
-            // An instance whose creation has failed never had a guest.
-            None if is_in_error => was_down || self.has_moved_recently(&server.id),
+            // A failed move or rebuild removes the domain. An instance whose creation has failed never had one.
+            None if is_in_error => {
+                was_down || self.is_recent(server.failed_at) || self.has_moved_recently(&server.id)
+            }
             None => matches!(server.vm_state.as_str(), "active" | "stopped"),
         }
     }

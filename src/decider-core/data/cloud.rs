@@ -157,6 +157,9 @@ pub struct Server {
     pub last_request: Option<LastRequest>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
+    /// When Nova recorded that fault, by its own clock. None if the instance has never been launched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_at: Option<UtcTime>,
     pub project: String,
     /// The image ID; None if the instance boots from a volume.
     pub image: Option<String>,

@@ -132,6 +132,7 @@ impl Instance {
         self.server.vm_state = "active".to_owned();
         self.server.is_stopped_by_user = None;
         self.server.is_last_request_delete = false;
+        self.server.failed_at = None;
         self.owner.launched_at = Some(now);
         self.lost_at = None;
         self.is_unanswered = false;

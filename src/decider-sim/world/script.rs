@@ -316,6 +316,12 @@ impl World {
                 newest.status = status.to_owned();
                 newest.updated_at = Some(utc(nova.now));
             }
+            // Nova removes the domain, and fails before it has made a new one.
+            ["rebuild-fails"] => {
+                machines.get_mut(instance.host()).unwrap().guests.remove(id);
+                instance.server.vm_state = "error".to_owned();
+                instance.server.failed_at = Some(utc(nova.now));
+            }
             ["migration-times-out"] => nova.time_out_migration(id),
             ["crashes"] => {
                 let host = instance.host().to_owned();

@@ -125,9 +125,10 @@ pub(super) struct Reference {
     pub(super) id: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Fault {
     message: Option<String>,
+    created: Option<String>,
 }
 
 impl Flavor {
@@ -168,7 +169,11 @@ impl ServerFields {
             .into_iter()
             .map(|(key, value)| (key, value.unwrap_or_default()))
             .collect();
-        let fault = self.fault.and_then(|fault| fault.message);
+        let fault = self.fault.unwrap_or_default();
+        let failed_at = match fault.created {
+            Some(created) if self.launched_at.is_some() => Some(parse_time(&created)?),
+            _ => None,
+        };
         let specs = self.flavor.extra_specs.as_ref();
         let flavor_marks = specs.map(mark_values).unwrap_or_default();
         Ok(Server {
@@ -187,7 +192,8 @@ impl ServerFields {
             has_last_request_failed: false,
             is_last_request_delete: false,
             last_request: None,
-            fault: fault.map(|message| one_line(&message)),
+            fault: fault.message.map(|message| one_line(&message)),
+            failed_at,
             project: self.tenant_id,
             image: match self.image {
                 Some(Image::Given(image)) => Some(image.id),
@@ -459,5 +465,25 @@ mod tests {
         let error = parse_action_error(&details, "req-1", Some("an older fault"));
         assert_eq!(error.message, "Binding failed");
         assert_eq!(error.log, "req-1 in the log of nova-compute on n2");
+    }
+
+    #[test]
+    fn only_a_launched_instance_has_a_time_of_failure() {
+        let failed_at = |launched_at: Option<&str>| {
+            let record = json!({
+                "id": "1",
+                "metadata": {},
+                "OS-EXT-SRV-ATTR:host": "n1",
+                "OS-SRV-USG:launched_at": launched_at,
+                "fault": {"code": 500, "created": "2030-01-02T00:00:00Z", "message": "Timeout"},
+            });
+            let fields: ServerFields = parse("server", &record).unwrap();
+            fields.into_server().unwrap().failed_at
+        };
+        assert_eq!(
+            failed_at(Some("2030-01-01T00:00:00.000000")),
+            Some(UtcTime::parse("2030-01-02T00:00:00Z").unwrap())
+        );
+        assert_eq!(failed_at(None), None);
     }
 }
