@@ -210,12 +210,17 @@ impl<'a> HostInstances<'a> {
         let live_migrations = self
             .unfinished_moves(id)
             .filter(|migration| migration.is_live());
-        let mut failed_or_open = self
+        let failed_or_open = self
             .evacuations_of(id)
             .chain(live_migrations)
             .filter(|migration| migration.has_failed_on_target() || migration.is_open());
+        let closed_unmoved = self
+            .unfinished_moves(id)
+            .filter(|migration| migration.is_closed_by_source());
         self.copies(id).next().is_none()
-            && failed_or_open.all(|migration| self.is_destination_clear(migration, ended_by))
+            && failed_or_open
+                .chain(closed_unmoved)
+                .all(|migration| self.is_destination_clear(migration, ended_by))
     }
 
     /// Whether an open migration can no longer start a guest on its destination. `source_down_by` is a time by which

@@ -46,6 +46,12 @@ impl Migration {
         self.status == "done"
     }
 
+    /// Whether a starting nova-compute on the old host has closed this evacuation. It does so even if the instance has
+    /// not moved.
+    pub fn is_closed_by_source(&self) -> bool {
+        self.is_evacuation() && self.status == "completed"
+    }
+
     /// Whether the migration is newer than the one with this ID; true if no ID is given.
     pub(super) fn is_after(&self, other_id: Option<u64>) -> bool {
         other_id.is_none_or(|other_id| self.id > other_id)
@@ -267,8 +273,15 @@ impl<'a> HostInstances<'a> {
     pub(super) fn last_success_of(self, id: &str) -> Option<u64> {
         let successes = self
             .migrations_of(id)
-            .filter(|migration| migration.has_succeeded());
+            .filter(|migration| migration.has_succeeded() && !self.is_closed_unmoved(migration));
         successes.map(|migration| migration.id).max()
+    }
+
+    /// Whether an evacuation says `completed`, although Nova has the instance on its source.
+    fn is_closed_unmoved(self, migration: &Migration) -> bool {
+        let server = self.server(&migration.instance);
+        migration.is_closed_by_source()
+            && server.is_some_and(|server| server.host == migration.source)
     }
 
     /// Returns the evacuations and live migrations since the instance's last successful move, which may have left

@@ -392,14 +392,14 @@ impl Executor {
     }
 }
 
-/// Returns the destination hosts of these instances' migrations that have not succeeded.
+/// Returns the destination hosts of these instances' migrations that may not have succeeded.
 fn unsuccessful_destinations<'a>(
     migrations: &'a [Migration],
     instances: &[String],
 ) -> BTreeSet<&'a String> {
     let mut destinations = BTreeSet::new();
     for migration in migrations {
-        if !migration.has_succeeded()
+        if (!migration.has_succeeded() || migration.is_closed_by_source())
             && instances.contains(&migration.instance)
             && let Some(destination) = &migration.destination
         {
