@@ -155,7 +155,7 @@ impl DbSession {
 
     /// Whether the server is a node of a Galera cluster.
     pub(crate) fn is_on_galera(&self) -> bool {
-        matches!(self, DbSession::Mysql(session) if session.is_on_galera)
+        matches!(self, DbSession::Mysql(session) if session.is_on_galera())
     }
 
     /// Returns whether the session can be reused: its file was not replaced, or its server has not closed it. On

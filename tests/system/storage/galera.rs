@@ -7,6 +7,8 @@ use std::time::Duration;
 use ha_db::{Database, StoreError, StoreErrorKind};
 use ha_model::{Received, Secret};
 use ha_support::clock;
+use sqlx::mysql::MySqlConnectOptions;
+use sqlx::{ConnectOptions as _, Executor as _};
 
 use crate::support::loopback::{self, Daemon, Loopback};
 use crate::support::mariadb::{Cluster, Server};
@@ -129,6 +131,39 @@ mod slow {
             }
             assert!(seq < 100, "the collectors still write to different nodes");
         }
+    }
+
+    #[tokio::test]
+    async fn a_donor_is_used_only_as_a_last_resort() {
+        let cluster = Cluster::start();
+        let url = Secret::new(cluster.url(&[0, 1, 2]));
+        Database::dbsync(&url).await.unwrap();
+        let db = Database::open(&url).await.unwrap();
+        store(&db, &[reading(1)]).await;
+
+        // A state transfer with rsync takes the same lock.
+        let donor = &cluster.nodes[0];
+        let root = MySqlConnectOptions::new().socket(donor.socket());
+        let mut transfer = root.connect().await.unwrap();
+        transfer
+            .execute("FLUSH TABLES WITH READ LOCK")
+            .await
+            .unwrap();
+        store(&db, &[reading(2)]).await;
+        let reader = Database::open_read_only(&url).await.unwrap();
+        assert_eq!(reader.fleet().await.unwrap().states[0].seq, 2);
+        transfer.execute("UNLOCK TABLES").await.unwrap();
+
+        // One with mariabackup leaves the donor usable.
+        wait_for_samples(&cluster, 0, 2);
+        donor.sql("SET GLOBAL wsrep_desync = ON");
+        let state = donor.sql("SHOW STATUS LIKE 'wsrep_local_state_comment'");
+        assert_eq!(state, ["wsrep_local_state_comment\tDonor/Desynced"]);
+        let alone = Database::open(&Secret::new(cluster.url(&[0])))
+            .await
+            .unwrap();
+        store(&alone, &[reading(3)]).await;
+        wait_for_samples(&cluster, 1, 3);
     }
 
     #[test]

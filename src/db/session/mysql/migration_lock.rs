@@ -11,7 +11,8 @@ use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Row as _, raw_sql};
 
 use super::{
-    CLOSE_LIMIT, MIGRATION_LIMIT, MysqlSession, STATEMENT_LIMIT, error_number, with_timeout,
+    CLOSE_LIMIT, LOCK_WAIT_TIMEOUT, MIGRATION_LIMIT, MysqlSession, STATEMENT_LIMIT, error_number,
+    with_timeout,
 };
 
 /// How long to wait for another migration to finish.
@@ -22,9 +23,6 @@ const PROHIBITED: [u16; 2] = [1105, 1235];
 
 /// `ER_NO_SUCH_TABLE`.
 const NO_SUCH_TABLE: u16 = 1146;
-
-/// `ER_LOCK_WAIT_TIMEOUT`.
-const LOCK_WAIT_TIMEOUT: u16 = 1205;
 
 const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS ha_migration_lock (id INT NOT NULL PRIMARY KEY) ENGINE=InnoDB; \
      INSERT IGNORE INTO ha_migration_lock VALUES (1)";

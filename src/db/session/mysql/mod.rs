@@ -78,6 +78,9 @@ const RETURN_TO_FIRST_INTERVAL: Duration = Duration::from_secs(300);
 /// `ER_ACCESS_DENIED_ERROR`.
 const ACCESS_DENIED: u16 = 1045;
 
+/// `ER_LOCK_WAIT_TIMEOUT`.
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
+
 /// Errors for a database that the user may not access (1044) or that does not exist (1049).
 const NO_DATABASE: [u16; 2] = [1044, 1049];
 
@@ -134,15 +137,20 @@ impl MysqlServers {
     }
 
     /// Connects to the last working server, or else to the next one that works. Read-only servers are accepted only for
-    /// reading. If all fail, returns the first permanent error, or else the last error.
+    /// reading, and a Galera donor only if no other server works. If all fail, returns the first permanent error, or
+    /// else the last error.
     pub(super) async fn connect(&self, access: Access) -> Result<MysqlSession, StoreError> {
         let endpoints = self.connection.endpoints.iter().enumerate();
         let first = self.preferred.load(Ordering::Relaxed);
         // Start at the preferred server, and wrap around to the ones before it.
         let in_turn = endpoints.clone().skip(first).chain(endpoints.take(first));
         let mut failure: Option<StoreError> = None;
+        let mut donor = None;
         for (index, endpoint) in in_turn {
             match self.connect_to(index, endpoint, access).await {
+                Ok(session) if session.cluster == ClusterNode::Donor => {
+                    donor.get_or_insert(session);
+                }
                 Ok(session) => {
                     // Prefer this server from now on, unless another session has changed the preference meanwhile.
                     let order = Ordering::Relaxed;
@@ -159,7 +167,7 @@ impl MysqlServers {
                 }
             }
         }
-        Err(failure.unwrap_or_else(|| StoreError::NoServer(self.shown())))
+        donor.ok_or_else(|| failure.unwrap_or_else(|| StoreError::NoServer(self.shown())))
     }
 
     /// Opens and configures a session on one server. `index` is its position in the list of servers.
@@ -190,7 +198,7 @@ impl MysqlServers {
             conn,
             access,
             is_mariadb: server.is_mariadb,
-            is_on_galera: server.cluster == ClusterNode::Ready,
+            cluster: server.cluster,
             transaction: None,
             is_broken: false,
             name: format!("{:016x}{:016x}", random(), random()),
@@ -314,6 +322,9 @@ enum ClusterNode {
     Standalone,
     /// The node belongs to the primary component and is synchronized.
     Ready,
+    /// The node sends its state to a joining node, or is desynchronized for a backup. It may block every statement
+    /// meanwhile, and for minutes longer if the joining node loses power.
+    Donor,
     /// The node is cut off or still receiving a state transfer. It accepts logins but rejects queries.
     Outside,
 }
@@ -321,18 +332,17 @@ enum ClusterNode {
 impl ClusterNode {
     async fn detect(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
         // These statements work in any node state, and return no rows on plain MySQL.
-        let query = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
+        let query = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'; \
+             SHOW GLOBAL STATUS LIKE 'wsrep_local_state_comment'";
         let rows = raw_sql(query).fetch_all(conn).await?;
-        let answers: Vec<String> = rows
+        let answers: Vec<&str> = rows
             .iter()
             .map(|row| row.try_get_unchecked(1))
             .collect::<Result<_, _>>()?;
-        let [wsrep_on, wsrep_ready] = answers.as_slice() else {
-            return Ok(ClusterNode::Standalone);
-        };
-        Ok(match (wsrep_on.as_str(), wsrep_ready.as_str()) {
-            ("ON", "ON") => ClusterNode::Ready,
-            ("ON", _) => ClusterNode::Outside,
+        Ok(match answers[..] {
+            ["ON", "ON", "Donor/Desynced"] => ClusterNode::Donor,
+            ["ON", "ON", ..] => ClusterNode::Ready,
+            ["ON", _, ..] => ClusterNode::Outside,
             _ => ClusterNode::Standalone,
         })
     }
@@ -367,7 +377,7 @@ fn session_settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> S
     let idle = match access {
         Access::Write if is_mariadb => format!(", idle_transaction_timeout = {IDLE_SECONDS_MAX}"),
         // Make a lagging node catch up before it answers.
-        Access::Read if cluster == ClusterNode::Ready => ", wsrep_sync_wait = 1".to_owned(),
+        Access::Read if cluster != ClusterNode::Standalone => ", wsrep_sync_wait = 1".to_owned(),
         Access::Migrate | Access::Write | Access::Read => String::new(),
     };
     format!(
@@ -451,7 +461,8 @@ pub struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
     pub(super) is_mariadb: bool,
-    pub(super) is_on_galera: bool,
+    /// The server's status when the connection was opened.
+    cluster: ClusterNode,
     /// The open write transaction.
     transaction: Option<WriteTransaction>,
     /// Whether the connection is unusable.
@@ -474,6 +485,10 @@ pub struct MysqlSession {
 }
 
 impl MysqlSession {
+    pub(super) fn is_on_galera(&self) -> bool {
+        self.cluster != ClusterNode::Standalone
+    }
+
     /// Whether the connection is still open. A recently used connection is assumed to be open, without a ping.
     pub(super) async fn is_alive(&mut self) -> bool {
         if clock::now().saturating_duration_since(self.used_at) < PING_AFTER {
@@ -656,7 +671,11 @@ impl MysqlSession {
 
     /// Decides after an error whether this connection is given up, and which server the next connection tries first.
     fn plan_failover(&mut self, error: &sqlx::Error) {
-        if breaks_connection(error) {
+        // A node that has become a donor shows that only by lock timeouts. A new connection reads its status again.
+        let may_be_donor = self.is_on_galera()
+            && self.access != Access::Migrate
+            && error_number(error) == Some(LOCK_WAIT_TIMEOUT);
+        if breaks_connection(error) || may_be_donor {
             self.is_broken = true;
         }
         if is_timeout(error) {
@@ -709,7 +728,7 @@ impl MysqlSession {
     pub(super) fn start_transaction(&mut self, idle_seconds: u32) -> String {
         let transaction = WriteTransaction {
             lowers_wait_timeout: !self.is_mariadb,
-            is_on_galera: self.is_on_galera,
+            is_on_galera: self.is_on_galera(),
         };
         self.transaction.insert(transaction).start(idle_seconds)
     }
