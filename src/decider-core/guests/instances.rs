@@ -466,9 +466,10 @@ impl Instance {
         let has_ended = status == "failed"
             || has_failed_unclaimed
             || is_open_on_fenced_target(migration, server, host_instances);
-        // Nova may have given up on the instance, or its state was reset, while the record still looks open. It may even
-        // say `completed`: a starting nova-compute on the old host sets that, whatever has become of the evacuation.
-        if !has_ended && !server.is_idle_in_error() {
+        // The record still looks open, but Nova has given up on the instance or its state was reset. A record that the
+        // old host has closed counts only after the decider's own reset, since only then is a late launch guarded against.
+        let is_given_up = server.is_idle_in_error() && (migration.is_open() || self.was_reset);
+        if !has_ended && !is_given_up {
             return Change::to(State::Moving);
         }
 

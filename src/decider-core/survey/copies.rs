@@ -269,8 +269,8 @@ impl<'a> HostInstances<'a> {
     ) -> impl Iterator<Item = (&'a Migration, &'a String)> {
         self.unsuccessful_moves_elsewhere(server)
             .filter(move |(migration, _)| {
-                let is_failed_evacuation =
-                    migration.is_evacuation() && migration.has_failed_on_target();
+                let is_failed_evacuation = migration.is_closed_by_source()
+                    || (migration.is_evacuation() && migration.has_failed_on_target());
                 let is_abandoned = migration.id <= last_abandoned_id;
                 migration.is_live() || (is_failed_evacuation && !is_abandoned)
             })

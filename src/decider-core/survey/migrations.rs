@@ -48,8 +48,13 @@ impl Migration {
 
     /// Whether a starting nova-compute on the old host has closed this evacuation. It does so even if the instance has
     /// not moved.
-    pub fn is_closed_by_source(&self) -> bool {
+    pub(super) fn is_closed_by_source(&self) -> bool {
         self.is_evacuation() && self.status == "completed"
+    }
+
+    /// Whether the record alone does not prove that the migration took effect.
+    pub fn may_be_unsuccessful(&self) -> bool {
+        !self.has_succeeded() || self.is_closed_by_source()
     }
 
     /// Whether the migration is newer than the one with this ID; true if no ID is given.
@@ -229,7 +234,7 @@ impl<'a> HostInstances<'a> {
     pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
         self.migrations.iter().filter(move |migration| {
             self.is_host(migration.destination.as_deref())
-                && !migration.has_succeeded()
+                && migration.may_be_unsuccessful()
                 && self.is_awaited_by_source(migration)
         })
     }

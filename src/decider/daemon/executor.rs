@@ -399,7 +399,7 @@ fn unsuccessful_destinations<'a>(
 ) -> BTreeSet<&'a String> {
     let mut destinations = BTreeSet::new();
     for migration in migrations {
-        if (!migration.has_succeeded() || migration.is_closed_by_source())
+        if migration.may_be_unsuccessful()
             && instances.contains(&migration.instance)
             && let Some(destination) = &migration.destination
         {
