@@ -1,8 +1,9 @@
 //! Reads the guests of the hosts that show a sign of trouble, and keeps what the rule finds.
 //!
 //! One query for the whole fleet names the hosts on which a guest has stopped, vanished or had I/O errors. Hosts without
-//! storage or without usable readings are added from the facts. An inspection reads the agent's list, and then surveys
-//! the host. It is repeated for as long as a guest is down, or may be.
+//! storage or without usable readings are added from the facts, and so are the destinations of unsuccessful moves
+//! from an inspected host. An inspection reads the agent's list, and then surveys the host. It is repeated for as long
+//! as a guest is down, or may be.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::memory::state::State;
 use crate::memory::storage_loss::has_lost_storage;
 use crate::memory::watch::{DownGuest, Trouble, WatchedHost};
 use crate::{
-    Action, Facts, Host, Incident, Mode, Outcome, Phase, Policy, Request, Storage, Survey, Timer,
-    Verdict, seconds,
+    Action, Facts, Host, INTERRUPTION_AGE_MAX, Incident, Migration, Mode, Outcome, Phase, Policy,
+    Request, Storage, Survey, Timer, Verdict, seconds,
 };
 
 /// The interval between listings of the hosts with troubled guests.
@@ -283,6 +284,7 @@ fn conclude(state: &mut State, facts: &Facts, name: &str, survey: &Survey, timer
         timer,
     };
     let mut findings = evidence.findings();
+    let departures = evidence.unsuccessful_departures();
     let lacks_nova = survey.nova.is_none() && facts.decider.has_nova;
     if lacks_nova {
         // Only Nova can show that these are back, or that their owners have stopped the others.
@@ -306,4 +308,23 @@ fn conclude(state: &mut State, facts: &Facts, name: &str, survey: &Survey, timer
     watched.down = findings.down;
     watched.has_nova_failed = false;
     watched.inspected_at = Some(timer.now);
+    follow_departures(state, departures, timer);
+}
+
+/// Has the destination of each move inspected once. Nova may have the instance there although its guest has never
+/// arrived, and that host's agent then has nothing to report.
+fn follow_departures(state: &mut State, departures: Vec<Migration>, timer: Timer) {
+    let watch = &mut state.watch;
+    watch
+        .followed_moves
+        .retain(|_, at| timer.is_within(*at, INTERRUPTION_AGE_MAX));
+    for migration in departures {
+        let key = (migration.instance, migration.id);
+        if let Some(destination) = &migration.destination
+            && let Some((name, _)) = state.services.find(destination)
+            && watch.followed_moves.insert(key, timer.now).is_none()
+        {
+            watched(&mut watch.hosts, name, timer.now).has_news = true;
+        }
+    }
 }

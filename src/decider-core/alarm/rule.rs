@@ -7,8 +7,8 @@ use ha_model::{UtcTime, is_same_host};
 use crate::memory::storage_loss::has_lost_storage;
 use crate::memory::watch::{DownGuest, Trouble};
 use crate::{
-    Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX, Server, Service, Storage,
-    Survey, Timer,
+    Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX, Migration, Server,
+    Service, Storage, Survey, Timer,
 };
 
 /// What has been read about one host.
@@ -69,6 +69,28 @@ impl Evidence<'_> {
             self.judge_instance(server, &mut findings);
         }
         findings
+    }
+
+    /// The recent moves that have not succeeded, although their instance has left the host.
+    pub(super) fn unsuccessful_departures(&self) -> Vec<Migration> {
+        let Some(inventory) = &self.survey.nova else {
+            return Vec::new();
+        };
+        let has_left = |id: &String| {
+            let mut servers = inventory.servers.iter();
+            !servers.any(|server| server.id == *id && self.is_resident(server))
+        };
+        let is_from_here = |migration: &Migration| {
+            let source = migration.source.as_deref();
+            source.is_some_and(|host| is_same_host(host, self.name))
+        };
+        inventory
+            .migrations
+            .iter()
+            .filter(|migration| !migration.has_succeeded() && self.is_recent(migration.created_at))
+            .filter(|migration| is_from_here(migration) && has_left(&migration.instance))
+            .cloned()
+            .collect()
     }
 
     fn judge_instance(&self, server: &Server, findings: &mut Findings) {

@@ -375,8 +375,6 @@ fn is_silent(turn: &Turn<'_>, nova_host: &str) -> bool {
 
 /// The name and evidence of the agent whose host Nova calls `nova_host`.
 fn agent_of<'a>(turn: &Turn<'a>, nova_host: &str) -> Option<(&'a String, &'a Host)> {
-    let mut services = turn.services.by_host.iter();
-    let (name, _) =
-        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host))?;
+    let (name, _) = turn.services.find(nova_host)?;
     turn.facts.hosts.get_key_value(name)
 }

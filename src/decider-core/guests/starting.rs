@@ -177,9 +177,7 @@ fn host_objection(
         Progress::Waiting("the host's storage or its Nova service is not up yet");
 
     let nova_host = server.host.as_deref().unwrap_or_default();
-    let mut services = turn.services.by_host.iter();
-    let home_service =
-        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host));
+    let home_service = turn.services.find(nova_host);
 
     let is_here = host_instances.is_here(server);
     if !is_here {

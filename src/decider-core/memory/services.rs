@@ -263,6 +263,12 @@ impl Services {
         self.by_host.get(host).map(|history| &history.service)
     }
 
+    /// The agent's name and the service's history of the host that Nova calls `nova_host`.
+    pub(crate) fn find(&self, nova_host: &str) -> Option<(&String, &History)> {
+        let mut services = self.by_host.iter();
+        services.find(|(_, history)| history.service.host.eq_ignore_ascii_case(nova_host))
+    }
+
     pub(crate) fn is_forced_down(&self, host: &str) -> bool {
         self.just_forced_down.contains(host)
             || self.of(host).is_some_and(|service| service.is_forced_down)

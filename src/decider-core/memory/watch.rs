@@ -13,6 +13,8 @@ pub(crate) struct Watch {
     /// When the latest such listing ended, even if it failed.
     pub(crate) listed_at: Option<UtcTime>,
     pub(crate) hosts: BTreeMap<String, WatchedHost>,
+    /// When the destination of each unsuccessful move was marked for inspection, by instance and migration ID.
+    pub(crate) followed_moves: BTreeMap<(String, u64), UtcTime>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
