@@ -117,7 +117,11 @@ pub(super) fn run(
             context.policy,
             &state.services,
             fences,
-        ),
+        )
+        .map(|surveyed| HostInstances {
+            incident: stored_incident.as_ref(),
+            ..surveyed
+        }),
         fleet: &mut state.stored.fleet,
         is_inherited,
         other_incidents: &state.stored.incidents,

@@ -83,6 +83,7 @@ impl<'a> InstanceChecker<'a> {
             targets: self.targets,
             hosting: self.input.facts.hosts.get(host).map(|agent| &agent.hosting),
             fences: Fences::of(&self.input.state.stored),
+            incident: None,
         };
         for workload in workloads {
             let server = &workload.server;

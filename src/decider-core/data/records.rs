@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::bmc_log::LogMark;
 use super::boot_risk::{BootRisk, RiskKind};
 use super::causes::Cause;
-use super::cloud::Crash;
+use super::cloud::{Crash, Guest};
 use super::queue::Departure;
 use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
 use super::timer::{Timer, seconds};
@@ -742,6 +742,9 @@ pub struct Instance {
     /// Whether a drain has requested a cold migration.
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,
+    /// The old host's report of the guest at the latest request, until the new host has reported the same disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest: Option<Box<Guest>>,
     /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,

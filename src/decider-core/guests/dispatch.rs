@@ -434,6 +434,10 @@ impl Instance {
         self.since = now;
         self.target = target;
         self.requested_at.get_or_insert(now);
+        // A boot of the host may delete a disk in the instance's directory too, so that report would prove nothing.
+        if host_instances.has_no_disk_in_directory(id) {
+            self.guest = host_instances.own_guest(id).cloned().map(Box::new);
+        }
         self.server_error_at = None;
         self.progressed_at = None;
         self.is_repeat = self.has_lost_request();

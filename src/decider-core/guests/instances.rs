@@ -289,7 +289,7 @@ impl Instance {
     fn has_untried_target(&self, id: &str, host_instances: HostInstances<'_>) -> bool {
         let candidates = host_instances.candidates();
         let failed_attempts = self.errors as usize;
-        if let Some(guest) = host_instances.own_guest(id)
+        if let Some(guest) = host_instances.guest_to_move(id)
             && candidates.some_lack_storage(guest)
         {
             // Each attempt names one of the hosts that have the guest's storage.
@@ -336,7 +336,7 @@ impl Instance {
             return None;
         }
         let host = server.host.as_deref()?;
-        let old_guest = host_instances.own_guest(&server.id);
+        let old_guest = host_instances.guest_to_move(&server.id);
         let new_guest = host_instances.guest_on_nova_host(server);
         let clusters = NovaClusters {
             source: host_instances
@@ -348,6 +348,7 @@ impl Instance {
             Comparison::Pending => None,
             Comparison::Kept => {
                 self.are_disks_accepted = true;
+                self.guest = None;
                 None
             }
             Comparison::Replaced(how) => {

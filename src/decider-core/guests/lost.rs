@@ -291,7 +291,7 @@ fn reason_to_wait(
     // An open evacuation is normally `accepted` (unclaimed) or `pre-migrating` (claimed by a target).
     let in_unknown_status =
         open.find(|migration| !migration.is_unclaimed() && !migration.is_claimed());
-    let is_rebuilt_from_image = disks::obstacle(server, host_instances.own_guest(id)).is_some();
+    let is_rebuilt_from_image = disks::obstacle(server, host_instances.guest_to_move(id)).is_some();
     if let Some(migration) = in_unknown_status {
         Some(format!(
             "migration {} is {}",

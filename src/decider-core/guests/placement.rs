@@ -70,7 +70,7 @@ fn has_lost_disk_of(host: &Host, id: &str, host_instances: HostInstances<'_>) ->
     if host.probe_contradicting_pings().is_some() {
         return false;
     }
-    let Some(guest) = host_instances.own_guest(id) else {
+    let Some(guest) = host_instances.guest_to_move(id) else {
         return false;
     };
     let mut disks = guest.disks.iter().flatten();
@@ -326,7 +326,7 @@ fn choose_target(
     host_instances: HostInstances<'_>,
 ) -> Option<String> {
     let Unwanted { avoided, excluded } = unwanted;
-    let guest = host_instances.own_guest(id)?;
+    let guest = host_instances.guest_to_move(id)?;
     let candidates = host_instances.candidates();
     let only_some_have_storage = candidates.some_lack_storage(guest);
     let must_name = only_some_have_storage || !excluded.is_empty();

@@ -254,7 +254,7 @@ impl<'a> HostInstances<'a> {
     }
 
     /// Whether the instance's guest is known to have only RBD images and volumes.
-    pub(super) fn has_no_disk_in_directory(self, id: &str) -> bool {
+    pub(crate) fn has_no_disk_in_directory(self, id: &str) -> bool {
         self.own_guest(id)
             .and_then(|guest| guest.nova_storage.as_ref())
             .is_some_and(|stores| stores.iter().all(|store| store.starts_with("rbd:")))

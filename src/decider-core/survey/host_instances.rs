@@ -125,6 +125,8 @@ pub(crate) struct HostInstances<'a> {
     /// The host's cell and storage; None if the host has no agent.
     pub(crate) hosting: Option<&'a Hosting>,
     pub(crate) fences: Fences<'a>,
+    /// The host's own incident, as it was stored before this turn.
+    pub(crate) incident: Option<&'a Incident>,
 }
 
 impl<'a> HostInstances<'a> {
@@ -152,6 +154,7 @@ impl<'a> HostInstances<'a> {
             targets: &services.targets,
             hosting: Some(hosting),
             fences,
+            incident: None,
         })
     }
 
@@ -189,6 +192,13 @@ impl<'a> HostInstances<'a> {
         self.guests_of(id).find(|guest| guest.host == self.host)
     }
 
+    /// The report that describes the disks and devices of an instance that is to leave the host. A boot of the fenced
+    /// host removes the domain, so this falls back on the report that the incident has kept.
+    pub(crate) fn guest_to_move(self, id: &str) -> Option<&'a Guest> {
+        self.own_guest(id)
+            .or_else(|| self.incident?.instances.get(id)?.guest.as_deref())
+    }
+
     pub(crate) fn candidates(self) -> Candidates<'a> {
         Candidates {
             targets: self.targets,
@@ -199,7 +209,7 @@ impl<'a> HostInstances<'a> {
 
     /// The permissions needed to evacuate an instance.
     pub(crate) fn rights(self, server: &Server) -> impl Iterator<Item = Right> + use<> {
-        sampling::needed_rights(server, self.own_guest(&server.id), self.policy)
+        sampling::needed_rights(server, self.guest_to_move(&server.id), self.policy)
     }
 
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
@@ -243,7 +253,7 @@ impl<'a> HostInstances<'a> {
 
     /// Returns why the instance cannot be evacuated. The most permanent causes are checked first.
     fn obstacle(self, server: &Server) -> Option<Obstacle> {
-        let guest = self.own_guest(&server.id);
+        let guest = self.guest_to_move(&server.id);
         if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
             return Some(Obstacle::Vtpm);
         }
@@ -263,7 +273,7 @@ impl<'a> HostInstances<'a> {
 
     /// Returns why Nova could not place the instance on another host, by any kind of move.
     pub(crate) fn placement_obstacle(self, server: &Server) -> Option<Obstacle> {
-        if let Some(guest) = self.own_guest(&server.id)
+        if let Some(guest) = self.guest_to_move(&server.id)
             && let Some(obstacle) = self.missing_storage(guest)
         {
             return Some(obstacle);

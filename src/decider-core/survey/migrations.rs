@@ -484,6 +484,7 @@ mod tests {
                 targets: &Targets::default(),
                 hosting: None,
                 fences: Fences::of(&stored),
+                incident: None,
             };
             let actual = host_instances.has_moved(&server, Some(&migration));
             assert_eq!(actual, expected, "{status} {host} {task:?}");
