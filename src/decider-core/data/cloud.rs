@@ -157,7 +157,7 @@ pub struct Server {
     pub last_request: Option<LastRequest>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
-    /// When Nova recorded that fault, by its own clock. None if the instance has never been launched.
+    /// For an instance in error that has been launched before, when Nova last changed it, by Nova's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_at: Option<UtcTime>,
     pub project: String,

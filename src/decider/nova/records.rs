@@ -81,6 +81,7 @@ pub(super) struct ServerFields {
     #[serde(default)]
     addresses: BTreeMap<String, IgnoredAny>,
     fault: Option<Fault>,
+    updated: Option<String>,
 }
 
 /// An instance's host. A missing attribute differs from a null one.
@@ -125,10 +126,9 @@ pub(super) struct Reference {
     pub(super) id: String,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 struct Fault {
     message: Option<String>,
-    created: Option<String>,
 }
 
 impl Flavor {
@@ -169,9 +169,11 @@ impl ServerFields {
             .into_iter()
             .map(|(key, value)| (key, value.unwrap_or_default()))
             .collect();
-        let fault = self.fault.unwrap_or_default();
-        let failed_at = match fault.created {
-            Some(created) if self.launched_at.is_some() => Some(parse_time(&created)?),
+        let fault = self.fault.and_then(|fault| fault.message);
+        // Not the fault's time: a starting nova-compute fails an interrupted rebuild without recording a fault.
+        let has_failed = self.vm_state.as_deref() == Some("error") && self.launched_at.is_some();
+        let failed_at = match self.updated {
+            Some(updated) if has_failed => Some(parse_time(&updated)?),
             _ => None,
         };
         let specs = self.flavor.extra_specs.as_ref();
@@ -192,7 +194,7 @@ impl ServerFields {
             has_last_request_failed: false,
             is_last_request_delete: false,
             last_request: None,
-            fault: fault.message.map(|message| one_line(&message)),
+            fault: fault.map(|message| one_line(&message)),
             failed_at,
             project: self.tenant_id,
             image: match self.image {
@@ -468,22 +470,25 @@ mod tests {
     }
 
     #[test]
-    fn only_a_launched_instance_has_a_time_of_failure() {
-        let failed_at = |launched_at: Option<&str>| {
+    fn only_a_launched_instance_in_error_has_a_time_of_failure() {
+        let failed_at = |state: &str, launched_at: Option<&str>| {
             let record = json!({
                 "id": "1",
                 "metadata": {},
                 "OS-EXT-SRV-ATTR:host": "n1",
                 "OS-SRV-USG:launched_at": launched_at,
-                "fault": {"code": 500, "created": "2030-01-02T00:00:00Z", "message": "Timeout"},
+                "OS-EXT-STS:vm_state": state,
+                "updated": "2030-01-02T00:00:00Z",
             });
             let fields: ServerFields = parse("server", &record).unwrap();
             fields.into_server().unwrap().failed_at
         };
+        let launched_at = Some("2030-01-01T00:00:00.000000");
         assert_eq!(
-            failed_at(Some("2030-01-01T00:00:00.000000")),
+            failed_at("error", launched_at),
             Some(UtcTime::parse("2030-01-02T00:00:00Z").unwrap())
         );
-        assert_eq!(failed_at(None), None);
+        assert_eq!(failed_at("error", None), None);
+        assert_eq!(failed_at("active", launched_at), None);
     }
 }
