@@ -157,7 +157,8 @@ pub struct Server {
     pub last_request: Option<LastRequest>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
-    /// For an instance in error that has been launched before, when Nova last changed it, by Nova's clock.
+    /// For an instance in error that has been launched before, when Nova last changed it, by Nova's clock. None for a
+    /// traced instance whose owner had stopped it before a rebuild.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_at: Option<UtcTime>,
     pub project: String,

@@ -437,6 +437,9 @@ impl Nova {
         server.is_started_since_evacuation = is_started_since_evacuation(&actions);
         server.has_last_request_failed = has_last_request_failed(&actions);
         server.is_last_request_delete = is_last_request_delete(&actions);
+        if is_rebuild_of_stopped(&actions) {
+            server.failed_at = None;
+        }
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == "error" {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions).await;
@@ -535,6 +538,19 @@ fn is_started_since_evacuation(actions: &[InstanceAction]) -> bool {
         .any(|name| matches!(name, "start" | "reboot"))
 }
 
+/// Whether the newest action is the rebuild of an instance that a user had stopped. Only changes of volumes and ports
+/// may lie between the two, since most other actions can start a guest.
+fn is_rebuild_of_stopped(actions: &[InstanceAction]) -> bool {
+    let Some((newest, earlier)) = actions.split_first() else {
+        return false;
+    };
+    let previous = earlier
+        .iter()
+        .find(|action| !action.name.ends_with("_volume") && !action.name.ends_with("_interface"));
+    newest.name == "rebuild"
+        && previous.is_some_and(|action| action.name == "stop" && action.has_user)
+}
+
 /// Returns [`Server::has_last_request_failed`] for an action history, newest first.
 fn has_last_request_failed(actions: &[InstanceAction]) -> bool {
     let newest = actions.first();
@@ -600,6 +616,29 @@ mod tests {
             let actions: Vec<_> = history.split(' ').map(|name| action(name, None)).collect();
             assert_eq!(is_started_since_evacuation(&actions), expected, "{history}");
         }
+    }
+
+    #[test]
+    fn a_rebuild_is_of_a_stopped_instance_only_right_after_a_users_stop() {
+        let by_user = |name| InstanceAction {
+            has_user: true,
+            ..action(name, None)
+        };
+        for (history, expected) in [
+            ("rebuild stop create", true),
+            ("rebuild attach_volume detach_interface stop", true),
+            ("rebuild start stop", false),
+            ("rebuild unshelve shelve stop", false),
+            ("rebuild rebuild stop", false),
+            ("start stop", false),
+        ] {
+            let actions: Vec<_> = history.split(' ').map(by_user).collect();
+            assert_eq!(is_rebuild_of_stopped(&actions), expected, "{history}");
+        }
+        assert!(!is_rebuild_of_stopped(&[
+            by_user("rebuild"),
+            action("stop", None)
+        ]));
     }
 
     #[test]
