@@ -275,9 +275,14 @@ async fn assert_amendments_are_shown(scratch: &Scratch, release: &str) {
     }
 }
 
-/// Waits until the decider has followed every guest to its target. These readings list no disks, so only db-4 can be
-/// recovered: its amendment records that its disks were checked.
+/// Waits until the decider has followed every guest to its target. These readings list no disks, so a guest can be
+/// recovered only if its amendment records that its disks were checked, as that of db-4 does in the dump of 0.7.
 async fn continue_the_evacuation(scratch: &Scratch, release: &str) {
+    let first = if release == "0.7" {
+        "recovered"
+    } else {
+        "moved"
+    };
     let mut controller = Controller::start(scratch, FencedService::Silent).await;
     // A guest has to run for 30 s.
     let limit = Duration::from_secs(90);
@@ -289,7 +294,7 @@ async fn continue_the_evacuation(scratch: &Scratch, release: &str) {
             let guest = guests.iter().find(|guest| guest["name"] == name);
             &guest.unwrap()["state"]
         };
-        if ["db-4", "web-4", "worker-4"].map(state_of) == ["recovered", "moved", "moved"] {
+        if ["db-4", "web-4", "worker-4"].map(state_of) == [first, "moved", "moved"] {
             Ok(())
         } else {
             Err(controller.decider.log())

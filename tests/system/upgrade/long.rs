@@ -9,7 +9,7 @@ use super::{connection, wait_for_rows};
 use crate::support::loopback::{Daemon, Loopback};
 use crate::support::process::Process;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, releases, run, run_unchecked, wait_for};
+use crate::support::{program, releases, run, wait_for};
 
 /// The directory with one build's programs.
 struct Build(PathBuf);
@@ -66,7 +66,7 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
     wait_for_rows(scratch, query, expected);
 }
 
-/// Migrates the database under a running collector of the latest release, whose agent then reports to this build.
+/// Starts this build beside a running collector of the latest release. Each gets the readings of the other's agent.
 fn upgrade_to_this_build(scratch: &Scratch) {
     let old = Build::latest_release();
     let new = Build::current();
@@ -78,22 +78,15 @@ fn upgrade_to_this_build(scratch: &Scratch) {
     let new_agent = new.agent(&first, "");
     wait_for_more_readings(&first);
 
-    let new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
-    new_collector.wait_for_log("applied migration 10");
+    let _new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
     let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
     wait_for_more_readings(&second);
 
-    // The old collector stores nothing any more, which must not make its host look silent.
-    let reason = "SELECT reason FROM ha_host WHERE host = 'node-1'";
-    wait_for_rows(scratch, reason, &["collector_silent"]);
-    old_collector.kill();
-    let refused = run_unchecked(
-        old.command("compute-ha", &first.path("collector.conf"))
-            .arg("status"),
-    );
-    let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(message.contains("install the newer package"), "{message}");
+    // The schema is unchanged, so the old collector goes on storing.
+    wait_for_more_readings(&first);
+    wait_for_storage(scratch, &["up|shared_secret|1"; 2]);
 
+    old_collector.kill();
     let _replacement = new.collector(&first, &lines);
     wait_for_storage(scratch, &["up|shared_secret|1"; 2]);
     for site in [&first, &second] {
@@ -108,7 +101,7 @@ fn upgrade_to_this_build(scratch: &Scratch) {
 }
 
 on_each_engine! {
-    async fn the_latest_releases_agents_outlast_an_upgrade_and_its_collectors_stop_safely(scratch: Scratch) {
+    async fn the_latest_releases_agents_and_collectors_outlast_an_upgrade(scratch: Scratch) {
         upgrade_to_this_build(&scratch);
     }
 }

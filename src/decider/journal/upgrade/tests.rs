@@ -77,6 +77,11 @@ fn open_incidents_of_release_0_7_resume() {
     assert_eq!(resume_all("6c971da4"), Phase::ALL);
 }
 
+#[test]
+fn open_incidents_of_release_0_8_resume() {
+    assert_eq!(resume_all("026b383d"), Phase::ALL);
+}
+
 /// Returns the phases that were resumed.
 fn resume_all(release: &str) -> Vec<Phase> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/releases");
