@@ -40,7 +40,7 @@ fi
 %%license %{_datadir}/licenses/%1
 
 Name:           ceilometer-ha
-Version:        0.8.0
+Version:        0.9.0
 Release:        1%{?dist}
 Summary:        Compute-node health monitoring for OpenStack/KVM high availability
 # Each program's package lists its statically linked crates and their licenses.
@@ -246,6 +246,9 @@ END
 %doc %{_datadir}/doc/compute-ha-decider
 
 %changelog
+* Sat Jan 09 2027 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.9.0-1
+- New upstream release.
+
 * Tue Jan 05 2027 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.8.0-1
 - New upstream release.
 
