@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from . import adopt, kolla, machines, proxy, services, stock
+from . import adopt, kolla, machines, proxy, rabbitmq, services, stock
 from .api import CATALOG, ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, url
 from .configure import FSID, monitor_address
 from .galera import galera
@@ -99,7 +99,7 @@ def create_schemas(lab: Lab) -> None:
 def databases(lab: Lab) -> None:
     """Creates the schemas on the first start, and copies them on later ones."""
     data = lab.root(CONTROL_PLANE) / "var/lib/mysql"
-    services.start(lab, CONTROL_PLANE, "rabbitmq")
+    rabbitmq.start_first(lab)
     run_on(lab, CONTROL_PLANE, "keystone-manage", "fernet_setup", "--keystone-user=root", "--keystone-group=root")
     with lab.schemas.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -109,7 +109,7 @@ def databases(lab: Lab) -> None:
             create_schemas(lab)
             shutil.copytree(data, lab.schemas.with_suffix(".new"), dirs_exist_ok=True).rename(lab.schemas)
     start_mariadb(lab)
-    wait_for_port(5672)
+    rabbitmq.start_others(lab)
 
 
 def identity(lab: Lab) -> None:

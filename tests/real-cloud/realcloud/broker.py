@@ -1,9 +1,7 @@
 """Gives the deciders the account with which they delete a fenced host's queues, and breaks their access to it."""
-from . import kolla, machines
-from .layout import CONTROL_PLANE, DECIDER_GID, Failed, Lab, address, run, write
+from . import kolla, machines, rabbitmq
+from .layout import CONTROL_PLANE, DECIDER_GID, Failed, Lab, run, write
 
-RABBITMQCTL = "/usr/lib/rabbitmq/bin/rabbitmqctl"
-PORT = 5672
 USER, PASSWORD = "ceilometer_ha", "broker-s3cret"
 # Configure, write and read.
 PERMISSIONS = [r"^compute(-alt)?\.", "^$", "^$"]
@@ -17,16 +15,12 @@ STATES = {
     "reachable": "ends that"}
 
 
-def rabbitmqctl(lab: Lab, *words: str) -> str:
-    return machines.run_on(lab, CONTROL_PLANE, RABBITMQCTL, *words)
-
-
 def create_account(lab: Lab, vhost: str) -> None:
-    if USER not in rabbitmqctl(lab, "list_users").split():
-        rabbitmqctl(lab, "add_user", USER, PASSWORD)
+    if USER not in rabbitmq.control(lab, "list_users").split():
+        rabbitmq.control(lab, "add_user", USER, PASSWORD)
     if vhost != "/":
-        rabbitmqctl(lab, "add_vhost", vhost)
-    rabbitmqctl(lab, "set_permissions", "--vhost", vhost, USER, *PERMISSIONS)
+        rabbitmq.control(lab, "add_vhost", vhost)
+    rabbitmq.control(lab, "set_permissions", "--vhost", vhost, USER, *PERMISSIONS)
 
 
 def use_login(lab: Lab, kind: str) -> None:
@@ -38,7 +32,7 @@ def use_login(lab: Lab, kind: str) -> None:
     for machine in {CONTROL_PLANE, *lab.controllers}:
         path = lab.root(machine) / "etc/ceilometer/decider/nova_transport_url"
         if vhost:
-            write(path, f"rabbit://{USER}:{PASSWORD}@{address(CONTROL_PLANE)}:{PORT}/{vhost}\n", 0o600)
+            write(path, rabbitmq.transport_url(lab, f"{USER}:{PASSWORD}", vhost) + "\n", 0o600)
         else:
             path.unlink(missing_ok=True)
         running = lab.root(machine) / "running/decider"
@@ -56,7 +50,8 @@ def set_reachable(lab: Lab, is_reachable: bool) -> None:
     """A decider shares its address with OpenStack's services, so the filter recognizes it by its group."""
     for machine in lab.controllers:
         if machines.pid_of(lab, machine):
-            rule = f"OUTPUT -p tcp --dport {PORT} -m owner --gid-owner {decider_group(lab, machine)} -j DROP"
+            group = decider_group(lab, machine)
+            rule = f"OUTPUT -p tcp --dport {rabbitmq.PORT} -m owner --gid-owner {group} -j DROP"
             change = f"! iptables -C {rule} || iptables -D {rule}" if is_reachable else (
                 f"iptables -C {rule} || iptables -A {rule}")
             machines.run_on(lab, machine, "sh", "-c", change)

@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import NoReturn
 
 from . import (bench, bringup, broker, configure, credentials, faults, init, install, instances, kolla, machines,
-               masakari, pinger, proxy, safe_boot, services, verify, witness)
+               masakari, pinger, proxy, rabbitmq, safe_boot, services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
-from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
+from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, PROJECT, RACK, SOURCE, Failed, Lab, write
 from .soak import runner as soak_runner
 
 INSIDE_RACK = "LAB_INSIDE_RACK"
+RABBITMQ_VARIABLE = "CEILOMETER_HA_TEST_RABBITMQ"
 # Machines have their own versions of these directories.
 HIDDEN = ["/dev", "/etc", "/run", "/var", "/usr/local/bin"]
 
@@ -33,6 +34,11 @@ def parser() -> argparse.ArgumentParser:
     up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
     up.add_argument("--broker", choices=broker.LOGINS, default="account", help="see the command `broker`")
+    up.add_argument("--broker-members", nargs="+", choices=CONTROLLERS + NODES, metavar="MACHINE",
+                    help="where RabbitMQ runs; by default on ctl-1, or with --converged on the nodes")
+    up.add_argument("--rabbitmq", type=Path, default=os.environ.get(RABBITMQ_VARIABLE), metavar="PREFIX",
+                    help="use the RabbitMQ in this conda prefix instead of Debian's; the path is absolute or\n"
+                         f"relative to the project's root, and the default is ${RABBITMQ_VARIABLE}")
     up.add_argument("--without", choices=safe_boot.PARTS, action="append", default=[], metavar="PART",
                     help="\n".join(f"{name}: {text}" for name, text in safe_boot.PARTS.items()))
     up.add_argument("--ovn", action="store_true", help="connect the ports with OVN instead of Neutron's agent")
@@ -41,7 +47,7 @@ def parser() -> argparse.ArgumentParser:
     variant = up.add_mutually_exclusive_group()
     variant.add_argument("--barbican", action="store_true")
     variant.add_argument("--converged", action="store_true",
-                         help="run Ceph, Galera and the product's controller daemons on the three nodes")
+                         help="run Ceph, Galera, RabbitMQ and the product's controller daemons on the three nodes")
     variant.add_argument("--kolla", action="store_true",
                          help="use kolla-ansible's settings, boot Debian 13 hosts, and do not install the product")
     variant.add_argument("--shared-directory", action="store_true",
@@ -90,6 +96,7 @@ def parser() -> argparse.ArgumentParser:
     access = add("broker", "change the deciders' access to Nova's message broker")
     access.add_argument("state", choices=broker.STATES, metavar="STATE",
                         help="\n".join(f"{name}: {text}" for name, text in broker.STATES.items()))
+    add("rabbitmqctl", "run it on a member of the broker that is up").add_argument("words", nargs=argparse.REMAINDER)
     service = add("service", "start, stop or signal a machine's service; one that is killed restarts")
     service.add_argument("action", choices=["start", "stop", "restart", *services.SIGNALS])
     service.add_argument("machine", choices=[RACK, *MACHINES])
@@ -124,6 +131,10 @@ def prepare_rack(lab: Lab, options: argparse.Namespace) -> None:
         raise Failed("run scripts/install-test-parts first")
     if options.kolla and (options.without or options.broker != "account"):
         raise Failed("--without and --broker do not apply to --kolla, where the playbook sets these up")
+    if options.kolla and (options.broker_members or options.rabbitmq):
+        raise Failed("--kolla needs Debian's RabbitMQ on ctl-1")
+    if options.for_soak and options.broker_members:
+        raise Failed("--broker-members does not apply to --for-soak, whose plans expect the default members")
     is_new = not machines.pid_of(lab, RACK)
     if is_new:
         shutil.rmtree(lab.run, ignore_errors=True)
@@ -135,6 +146,9 @@ def prepare_rack(lab: Lab, options: argparse.Namespace) -> None:
             write(lab.for_soak, "")
         if options.shared_directory:
             lab.shared.mkdir(parents=True)
+        members = options.broker_members or (NODES if options.converged else [CONTROL_PLANE])
+        write(lab.brokers, " ".join(dict.fromkeys(members)))
+        rabbitmq.install(lab, PROJECT / options.rabbitmq if options.rabbitmq else None)
         configure.configure(lab)
         safe_boot.configure(lab, options.without)
     if not options.kolla:
@@ -208,6 +222,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             credentials.use(lab, options.kind, options.further_roles)
         case "broker":
             broker.set_state(lab, options.state)
+        case "rabbitmqctl":
+            print(rabbitmq.control(lab, *options.words), end="")
         case "service" if options.action in services.SIGNALS:
             for name in options.names:
                 services.send_signal(lab, options.machine, name, services.SIGNALS[options.action])

@@ -6,6 +6,7 @@ import secrets
 import shutil
 from pathlib import Path
 
+from . import rabbitmq
 from .api import url
 from .credentials import install_policies
 from .layout import (CONTROL_PLANE, CONTROLLERS, DOMAIN, MACHINES, NODES, PREFIXES, PROJECT, RACK, SERVICE_UID, SOURCE,
@@ -35,6 +36,7 @@ def with_decider_files(lab: Lab) -> list[str]:
 
 def roles_of(lab: Lab, machine: str) -> list[str]:
     members = {"all": MACHINES, "controller": with_decider_files(lab), "control-plane": [CONTROL_PLANE], "node": NODES,
+               "broker": lab.broker_hosts,
                "converged": NODES if lab.converged.exists() else [],
                "shared-directory": NODES if lab.shared.exists() else [],
                "ovn": [CONTROL_PLANE] if lab.ovn.exists() else [],
@@ -61,7 +63,7 @@ def common_values(lab: Lab) -> dict[str, object]:
         "type_drivers": "flat, geneve" if lab.ovn.exists() else "flat",
         "control_plane": address(CONTROL_PLANE), "keystone": url("identity"),
         "database": f"mysql+pymysql://lab:lab@{address(CONTROL_PLANE)}",
-        "transport_url": f"rabbit://guest:guest@{address(CONTROL_PLANE)}/",
+        "transport_url": rabbitmq.transport_url(lab, "guest:guest"), "queue_options": rabbitmq.queue_options(lab),
         "service_login": "\n".join(f"{key} = {value}" for key, value in login.items()),
         "barbican": url("key-manager"), "master_key": base64.urlsafe_b64encode(secrets.token_bytes(32)).decode(),
         "telemetry_secret": secrets.token_hex(24), "observers": ", ".join(lab.controllers),
@@ -72,6 +74,7 @@ def common_values(lab: Lab) -> dict[str, object]:
 def render(lab: Lab, machine: str, common: dict[str, object]) -> None:
     namespaces = ["compute"] * (machine in NODES) + ["central"] * (machine in lab.controllers)
     values = common | {"my_ip": address(machine), "system_uuid": stable_uuid(machine),
+                       "cluster_options": rabbitmq.cluster_options(lab, machine),
                        "polling_namespaces": ", ".join(namespaces or ["central"])}
     texts: dict[Path, str] = {}
     for base in SOURCE / "etc", lab.dir / "override":

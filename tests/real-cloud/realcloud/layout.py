@@ -68,6 +68,8 @@ class Lab:
         self.for_soak = self.run / "for-soak"
         # Exists only with --shared-directory. The agent reads the server's name from this path.
         self.shared = self.run / "filer:/nova"
+        # Lists the machines with a member of the message broker.
+        self.brokers = self.run / "brokers"
         self.acks = self.run / "acks"
         self.answers = self.run / "answers"
         self.events = self.run / "events.log"
@@ -86,6 +88,10 @@ class Lab:
     def database_hosts(self) -> list[str]:
         """The machines with the product's database, in the order in which its daemons try them."""
         return NODES if self.converged.exists() else [CONTROL_PLANE]
+
+    @property
+    def broker_hosts(self) -> list[str]:
+        return self.brokers.read_text().split()
 
     def root(self, machine: str) -> Path:
         """The machine's local disk, which survives its power cycles."""

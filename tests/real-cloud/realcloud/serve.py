@@ -57,7 +57,8 @@ def intercepting(application: Application, faults: Path, events: list[str]) -> A
 
 def main() -> None:
     module, port, *events = sys.argv[1:]
-    del sys.argv[1:]  # The services parse the command line when they are imported.
+    # The services parse the command line when they are imported, and name their reply queues after the program.
+    sys.argv[:] = [module]
     application = importlib.import_module(module).application
     # Otherwise Neutron fails to list ports until it has listed something else.
     importlib.import_module("sqlalchemy.orm").configure_mappers()

@@ -69,8 +69,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         "ceph-osd": "set -- /var/lib/ceph/osd/*\nexec ceph-osd -d --id ${1##*-}",
         "mariadb": "exec mariadbd",
         "galera": GALERA,
-        "rabbitmq": "export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='+S 1 +sbwt none +sbwtdcpu none +sbwtdio none'\n"
-                    "exec /usr/lib/rabbitmq/bin/rabbitmq-server",
+        "rabbitmq": "exec rabbitmq-server",
         "keystone": api("identity", "keystone.wsgi.api"),
         "placement": api("placement", "placement.wsgi.api"),
         "glance": api("image", "glance.wsgi.api"),
@@ -135,7 +134,12 @@ def disable(lab: Lab, machine: str, name: str) -> None:
 
 
 def stop(lab: Lab, machine: str, *names: str) -> None:
+    """Stops the services, and keeps them from starting at a boot. The machine may be off."""
     root = lab.root(machine)
     for name in names:
         disable(lab, machine, name)
-    wait_for(f"{', '.join(names)} to stop", lambda: not any((root / "running" / it).exists() for it in names), 0.2)
+
+    def have_stopped() -> bool:
+        return not machines.pid_of(lab, machine) or not any((root / "running" / name).exists() for name in names)
+
+    wait_for(f"{', '.join(names)} to stop", have_stopped, 0.2)

@@ -3,7 +3,7 @@ import re
 import shlex
 import time
 
-from .. import broker, machines, product, services
+from .. import machines, product, rabbitmq, services
 from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed, Lab
 from . import damage, owners, runbook
@@ -79,7 +79,7 @@ def execute(lab: Lab, host: str, command: str) -> str:
             owners.perform(Client("service", "service"), "hard-reboot", server, None)
             return "accepted"
         case ["rabbitmqctl", *arguments]:
-            return broker.rabbitmqctl(lab, *arguments)
+            return rabbitmq.control(lab, *arguments)
         case ["compute-ha", "confirm-off", *_]:
             machines.power_off(lab, host)
     return machines.run_on(lab, CONTROL_PLANE, *words)

@@ -110,7 +110,7 @@ def outage_subjects(spared_node: str, is_converged: bool) -> dict[str, list[tupl
     """The machines and services in each group. On converged nodes, cutting a node off would be a host's fault."""
     subjects = {
         "openstack": [(CONTROL_PLANE, service) for service in OPENSTACK],
-        "broker": [(CONTROL_PLANE, "rabbitmq")],
+        "broker": [(spared_node if is_converged else CONTROL_PLANE, "rabbitmq")],
         "database": [(CONTROL_PLANE, "mariadb")],
         "target": [(TARGET, service) for service in TARGET_SERVICES],
         "decider": [(LEADER, "decider")]}
