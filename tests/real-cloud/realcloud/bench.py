@@ -5,7 +5,7 @@ import statistics
 import time
 from pathlib import Path
 
-from . import bringup, configure, faults, instances, machines, masakari, services, verify
+from . import bringup, broker, configure, faults, instances, machines, masakari, services, verify
 from .api import HOST, TENANT, Client, Json
 from .layout import CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
 from .product import query, seconds_of, wait_for_gates
@@ -162,6 +162,7 @@ def measure(lab: Lab, fault: str, guests: int, tool: str, programs: Path | None,
     node = servers[0][HOST]
     if programs:
         configure.install_product(lab, programs)
+        broker.renew_login(lab)
     # The gates would close after earlier fences.
     bringup.reset_product(lab, with_deciders=tool == "product")
     if tool == "product":
