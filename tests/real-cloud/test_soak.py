@@ -244,11 +244,22 @@ class Person(unittest.TestCase):
     def test_only_the_printed_commands_that_change_something_are_run(self):
         approval = "fencing needs approval (operator); check `compute-ha explain n1`, then run `compute-ha approve 4`"
         self.assertEqual(person.commands_in(approval), ["compute-ha approve 4"])
-        queue = ("run `rabbitmqctl delete_queue compute.n1` in Nova's virtual host on its broker, and the same for "
+        queue = ("run `rabbitmqctl purge_queue compute.n1` in Nova's virtual host on its broker, and the same for "
                  "`compute-alt.n1` since Nova 2026.1, then `compute-ha recover 1 --queue-purged`")
         self.assertEqual(person.commands_in(queue), [
-            "rabbitmqctl delete_queue compute.n1", "rabbitmqctl delete_queue compute-alt.n1",
+            "rabbitmqctl purge_queue compute.n1", "rabbitmqctl purge_queue compute-alt.n1",
             "compute-ha recover 1 --queue-purged"])
+
+    def test_a_queue_is_purged_only_once_its_host_has_been_off_for_five_minutes(self):
+        def is_too_early(*history: tuple[int, str]) -> bool:
+            events = [verify.Event(time.time() - age, action, "n1", 0) for age, action in history]
+            return person.is_too_early(events, "n1", ["rabbitmqctl purge_queue compute.n1"])
+
+        self.assertFalse(is_too_early((310, "power-loss"), (20, "bmc-off")))
+        self.assertTrue(is_too_early((290, "power-loss")))
+        self.assertTrue(is_too_early((900, "storage-cut")))
+        self.assertTrue(is_too_early((900, "power-cord"), (400, "power-on"), (290, "bmc-off")))
+        self.assertFalse(person.is_too_early([], "n1", ["compute-ha approve 1"]))
 
     def test_a_leftover_domain_is_removed_on_its_host(self):
         failure = ("web: the evacuation failed; then run `compute-ha approve 1` (web: migration 1 to n2 failed, and n2 "

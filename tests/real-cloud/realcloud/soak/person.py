@@ -3,10 +3,10 @@ import re
 import shlex
 import time
 
-from .. import machines, product, rabbitmq, services
+from .. import machines, product, rabbitmq, services, verify
 from ..api import Client, Json
 from ..layout import CONTROL_PLANE, Failed, Lab
-from . import damage, owners, runbook
+from . import damage, disrupt, owners, runbook
 from .stage import Intervention, Stage
 from .watch import read_crash_notices
 
@@ -14,6 +14,8 @@ from .watch import read_crash_notices
 PATIENCE_SECONDS = 150
 # No retry ends this need, but it may only have to wait for nova-compute to start.
 PATIENCE_BY_NEED = {"recovery_stalled": 60}
+# By then, the broker has taken back the requests that the host had received. An earlier purge would miss them.
+OFF_BEFORE_PURGE_SECONDS = 300
 RESTART = "restart nova-compute"
 COMMAND = re.compile(r"`((?:compute-ha (?:approve|confirm-off|recover)|rabbitmqctl) [^`]*)`")
 LEFTOVER_DOMAIN = re.compile(r"(?P<host>\S+) has a \S+ domain of it;[^`]*`virsh destroy (?P<domain>[^\s;]+)")
@@ -38,7 +40,7 @@ def commands_in(message: str) -> list[str]:
         return [reboot[1]]
     commands = COMMAND.findall(message)
     # "… and the same for `compute-alt.HOST`"
-    further_queues = [f"rabbitmqctl delete_queue {queue}" for queue in re.findall(r"`(compute-alt\.\S+)`", message)]
+    further_queues = [f"rabbitmqctl purge_queue {queue}" for queue in re.findall(r"`(compute-alt\.\S+)`", message)]
     return commands[:1] + further_queues + commands[1:]
 
 
@@ -58,6 +60,22 @@ def commands_for(stage: Stage, incident: Json, need: Json) -> list[str]:
     if need["code"] == "recovery_stalled" and has_open_record:
         return [RESTART]
     return commands_in(need["message"])
+
+
+def seconds_off(events: list[verify.Event], host: str) -> float:
+    """For how long the host has been without power, or 0 if it is on."""
+    off_since = None
+    for event in (event for event in events if event.subject == host):
+        if event.action in ("power-on", "bmc-on"):
+            off_since = None
+        elif event.action in ("bmc-off", *disrupt.POWER_FAULTS):
+            off_since = off_since or event.time
+    return time.time() - off_since if off_since else 0
+
+
+def is_too_early(events: list[verify.Event], host: str, commands: list[str]) -> bool:
+    has_purge = any(command.startswith("rabbitmqctl purge_queue") for command in commands)
+    return has_purge and seconds_off(events, host) < OFF_BEFORE_PURGE_SECONDS
 
 
 def execute(lab: Lab, host: str, command: str) -> str:
@@ -119,7 +137,8 @@ def attend(stage: Stage, repaired_at: float) -> None:
         for need, (since, commands) in waiting.items():
             answers = [done.time for done in stage.interventions if (done.host, done.need) == (incident["host"], need)]
             patience = PATIENCE_BY_NEED.get(need, PATIENCE_SECONDS)
-            if commands and time.time() > max(since, repaired_at, *answers) + patience:
+            is_due = commands and time.time() > max(since, repaired_at, *answers) + patience
+            if is_due and not is_too_early(verify.read_events(stage.lab), incident["host"], commands):
                 answer(stage, incident["host"], need, commands)
                 break
 
