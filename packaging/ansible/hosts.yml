@@ -14,5 +14,5 @@ computes:
 #   vars:
 #     ceilometer_ha_database_servers: [192.168.0.5]
 #     ceilometer_ha_database_admin_password: "{{ vault_database_password }}"
-#     # The account with which the deciders delete a fenced host's queues; see docs/guide/install.md.
+#     # The account with which the deciders purge a fenced host's queues; see docs/guide/install.md.
 #     ceilometer_ha_nova_transport_urls: ["rabbit://ceilometer_ha:{{ vault_broker_password }}@192.168.0.5:5672/"]

@@ -39,7 +39,7 @@
 "os_compute_api:os-evacuate": "role:admin or role:evacuator"
 
 # End an evacuation that Nova has lost, so that it can be repeated without an approval, and clear a task whose request
-# was deleted with a fenced host's queue.
+# was purged from a fenced host's queue.
 "os_compute_api:os-admin-actions:reset_state": "role:admin or role:evacuator"
 
 # Stop a stopped instance again after a repeated evacuation or a reset, and start those of a host that rebooted itself.

@@ -269,6 +269,7 @@ class Broker(PlayTest):
     RABBITMQ = ("export HOME=$PWD RABBITMQ_NODENAME=rabbit@localhost RABBITMQ_MNESIA_BASE=$PWD/data RABBITMQ_LOGS=- "
                 "RABBITMQ_ENABLED_PLUGINS_FILE=$PWD/plugins RABBITMQ_PID_FILE=$PWD/pid; "
                 f"{PROGRAMS}/rabbitmq-server >rabbitmq.log 2>&1 & {PROGRAMS}/rabbitmqctl wait --timeout 120 $PWD/pid")
+    RIGHTS = {"configure": "^$", "write": "^$", "read": r"^compute(-alt)?\."}
     URLS = "etc/ceilometer/decider/nova_transport_url"
 
     def setUp(self) -> None:
@@ -302,7 +303,9 @@ class Broker(PlayTest):
         printed = self.deploy([
             self.rabbitmqctl("add_vhost nova_east", "add_vhost other"), update, update,
             self.rabbitmqctl("change_password ceilometer_ha other", "set_user_tags ceilometer_ha administrator",
-                             "set_permissions ceilometer_ha . . .", "set_permissions -p other ceilometer_ha . . ."),
+                             "set_permissions ceilometer_ha . . .", "set_permissions -p other ceilometer_ha . . .",
+                             # The rights that release 0.8 granted.
+                             r"set_permissions -p nova_east ceilometer_ha '^compute(-alt)?\.' '^$' '^$'"),
             update,
             self.rabbitmqctl("authenticate_user ceilometer_ha <config/ceilometer-ha/broker_password",
                              "list_users --formatter=json >users",
@@ -312,12 +315,11 @@ class Broker(PlayTest):
 
         self.assertIn({"user": "ceilometer_ha", "tags": []}, json.loads((self.directory / "users").read_text()))
         self.assertCountEqual(json.loads((self.directory / "permissions").read_text()), [
-            {"vhost": vhost, "configure": r"^compute(-alt)?\.", "write": "^$", "read": "^$"}
-            for vhost in ("/", "nova_east")])
+            {"vhost": vhost, **self.RIGHTS} for vhost in ("/", "nova_east")])
         self.assertNotIn("ceilometer_ha", (self.directory / "left").read_text())
         calls = (self.directory / "docker.log").read_text()
         self.assertEqual({line[0] for line in calls.splitlines()}, {"a", "b"})
-        self.assertEqual([calls.count(word) for word in ("add_user", "change_password", "set_permissions")], [1, 1, 3])
+        self.assertEqual([calls.count(word) for word in ("add_user", "change_password", "set_permissions")], [1, 1, 4])
         password = (self.directory / "config/ceilometer-ha/broker_password").read_text().strip()
         self.assertNotIn(password, printed + calls)
         self.assertEqual((self.directory / self.URLS).read_text().splitlines()[1:], [

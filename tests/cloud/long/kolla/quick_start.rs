@@ -139,12 +139,12 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     assert_installation_is_clean(&lab);
     wait_until_all_are_protected(&lab, 1);
-    assert_broker_account_only_deletes_queues(&lab);
+    assert_broker_account_only_reads_host_queues(&lab);
 
     // As `kolla-ansible rabbitmq-reset-state` does.
     lab.run(&["on", "ctl-1", RABBITMQCTL, "delete_user", "ceilometer_ha"]);
     deploy(&lab, "--limit node-3");
-    assert_broker_account_only_deletes_queues(&lab);
+    assert_broker_account_only_reads_host_queues(&lab);
 
     println!("{}", command(&lab, "drain node-1 --reason test"));
     lab.verify(&["web"]);
@@ -210,7 +210,7 @@ fn wait_until_all_are_protected(lab: &Lab, count: usize) {
     });
 }
 
-fn assert_broker_account_only_deletes_queues(lab: &Lab) {
+pub(super) fn assert_broker_account_only_reads_host_queues(lab: &Lab) {
     let password = lab.kolla("config/ceilometer-ha/broker_password");
     let script = include_str!("try_broker.py");
     let allowed = lab.run(&[
@@ -225,8 +225,9 @@ fn assert_broker_account_only_deletes_queues(lab: &Lab) {
         serde_json::from_str::<Json>(&allowed).unwrap(),
         json!([
             "find a host's queue",
-            "delete a host's queue",
-            "delete its second queue"
+            "read a host's queue",
+            "purge a host's queue",
+            "purge its second queue"
         ])
     );
     let users = lab.run(&["on", "ctl-1", RABBITMQCTL, "list_users"]);

@@ -10,8 +10,11 @@ ATTEMPTS: dict[str, Callable[[amqp.Channel], object]] = {
     "find a host's queue": lambda channel: channel.queue_declare("compute.node-1", passive=True),
     "delete a host's queue": lambda channel: channel.queue_delete("compute.no-such-host"),
     "delete its second queue": lambda channel: channel.queue_delete("compute-alt.no-such-host"),
-    "read": lambda channel: channel.basic_get("compute.node-1"),
-    "purge": lambda channel: channel.queue_purge("compute.node-1"),
+    "read a host's queue": lambda channel: channel.basic_get("compute.no-such-host"),
+    "purge a host's queue": lambda channel: channel.queue_purge("compute.no-such-host"),
+    "purge its second queue": lambda channel: channel.queue_purge("compute-alt.no-such-host"),
+    "read another queue": lambda channel: channel.basic_get("conductor"),
+    "purge another queue": lambda channel: channel.queue_purge("conductor"),
     "publish": lambda channel: channel.basic_publish_confirm(amqp.Message("{}"), "nova", "no-such-topic"),
     "publish directly": lambda channel: channel.basic_publish_confirm(amqp.Message("{}"), "", "no-such-queue"),
     "bind": lambda channel: channel.queue_bind("compute.node-1", "nova", "no-such-topic"),
@@ -26,6 +29,9 @@ def is_allowed(attempt: Callable[[amqp.Channel], object]) -> bool:
             attempt(connection.channel())
         except amqp.AccessRefused:
             return False
+        except amqp.NotFound:
+            # The broker checks the rights first. A queue that does not exist spares the running nodes their requests.
+            pass
     return True
 
 

@@ -32,8 +32,9 @@ ceilometer_ha_ca_files: >-
   {{ query('ansible.builtin.fileglob', ceilometer_ha_kolla_ca ~ '/*.crt') | sort if ceilometer_ha_is_kolla and ceilometer_ha_kolla_ca is directory else [] }}
 
 # The deciders' login at the RPC broker of each of Nova's cells, as rabbit://USER:PASSWORD@HOST:PORT[,...]/VHOST, with
-# which they delete a fenced host's queues. If the list is empty, the role creates the account on the brokers that
-# kolla-ansible has deployed, and verifies their TLS certificates with these files of the control node.
+# which they purge a fenced host's queues. The account can read the requests that are queued for compute hosts, with
+# their tokens. If the list is empty, the role creates it on the brokers that kolla-ansible has deployed, and verifies
+# their TLS certificates with these files of the control node.
 ceilometer_ha_nova_transport_urls: []
 ceilometer_ha_broker_ca_files: "{{ ceilometer_ha_ca_files }}"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/python
-"""Creates, repairs or deletes the RabbitMQ user that may only delete the compute hosts' queues."""
+"""Creates, repairs or deletes the RabbitMQ user that purges the compute hosts' queues."""
 from __future__ import annotations
 
 import json
@@ -7,8 +7,9 @@ from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-found]
 
-# Without `read` and `write`, it can neither see nor send a message.
-PERMISSIONS = {"configure": r"^compute(-alt)?\.", "write": "^$", "read": "^$"}
+# A purge needs `read`, which also lets the user read the requests that are queued for compute hosts, with their tokens.
+# It can neither send a message nor create or delete a queue.
+PERMISSIONS = {"configure": "^$", "write": "^$", "read": r"^compute(-alt)?\."}
 
 
 class Account:
