@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::quick_start::assert_broker_account_only_reads_host_queues;
 use super::*;
 use crate::releases;
 
@@ -20,12 +21,8 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     )
     .unwrap();
     list_bmcs(&lab, &BMCS.replace("203.0.113.23,fencer,fencer,3\n", ""));
-    correct_cinder(&lab);
-    install_latest_release(&lab);
-    // Cinder now rejects the installed credential, so the upgrade has to replace it.
-    fs::remove_file(lab.kolla("config/cinder.conf")).unwrap();
-    lab.run(&["reconfigure"]);
     keep_binary_log(&lab, 1);
+    install_latest_release(&lab);
 
     // OpenStack keeps running on the machine around this host.
     lab.run(&["service", "stop", "ctl-1", "host"]);
@@ -41,6 +38,8 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     assert_eq!(host_of(&lab, &web), "node-3");
 
     change_mode(&lab);
+    // That run was the first of this version to reach the broker.
+    assert_broker_account_only_reads_host_queues(&lab);
     recover(&lab, "node-1");
     lab.run(&["fault", "power-loss", "node-3"]);
     approve_failover(&lab, "node-3", "failed_powered_off");
@@ -59,13 +58,6 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     }
     remove_nodes(&lab);
     uninstall(&lab);
-}
-
-/// Up to 0.7, the credential has access rules, which Cinder rejects with kolla-ansible's `service_type`.
-fn correct_cinder(lab: &Lab) {
-    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
-    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
-    lab.run(&["reconfigure"]);
 }
 
 fn list_bmcs(lab: &Lab, text: &str) {
@@ -87,7 +79,7 @@ fn assert_fenced_and_scraped(lab: &Lab, nodes: &[&str]) {
 
 fn install_latest_release(lab: &Lab) {
     let packages = releases::build_directory(releases::latest()).join("packages");
-    write_globals(
+    set_globals(
         lab,
         &json!({"ceilometer_ha_mode": "auto", "ceilometer_ha_packages": packages}),
     );
@@ -96,7 +88,6 @@ fn install_latest_release(lab: &Lab) {
 }
 
 fn upgrade(lab: &Lab) {
-    let credential = installed(lab, "ctl-2", "decider/clouds.yaml");
     write_globals(lab, &json!({}));
     let refusal = play(lab, PLAYBOOK, "").unwrap_err();
     assert_contains(&refusal, &["nobody would be told"]);
@@ -109,10 +100,6 @@ fn upgrade(lab: &Lab) {
             "Skipped as unreachable: ctl-1, node-2.",
             "No host of the broker was reachable",
         ],
-    );
-    assert!(
-        installed(lab, "ctl-2", "decider/clouds.yaml") != credential,
-        "the credential with access rules was kept"
     );
     for host in ["ctl-2", "node-1"] {
         let version = lab.run(&["ssh", host, "ceilometer-polling-ha --version"]);
