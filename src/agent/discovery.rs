@@ -86,7 +86,9 @@ impl Discovery {
             .get_or_insert_with(|| Connection::new(&settings.libvirt));
 
         let mounts = &settings.compute.container_mounts;
-        let clusters = KnownClusters::read(Some(&settings.directory), mounts, &self.memory);
+        let nova_files = &settings.compute.nova_config_files;
+        let clusters =
+            KnownClusters::read(Some(&settings.directory), nova_files, mounts, &self.memory);
         if let Ok(current_disks) = disks::of_guests(&mut connection.link, mounts, &clusters) {
             self.guest_disks = current_disks;
         }

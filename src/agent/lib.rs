@@ -13,6 +13,7 @@ pub(crate) mod discovery;
 pub mod doctor;
 mod health;
 mod lost_storage;
+pub mod nova_excerpt;
 pub mod once;
 pub mod pipeline_file;
 pub mod plan;

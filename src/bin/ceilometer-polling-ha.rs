@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use ha_agent::{doctor, once};
+use ha_agent::{doctor, nova_excerpt, once};
 use ha_app::{ConfigArgs, Format};
 
 /// Probe this node's storage gateways and publish signed readings.
@@ -25,6 +25,11 @@ pub(crate) struct Args {
     #[arg(long, group = "one_shot")]
     check: bool,
 
+    /// Copy the options that the agent needs from Nova's configuration to its runtime directory. The systemd unit runs
+    /// this as root
+    #[arg(long, conflicts_with_all = ["one_shot", "check_config"])]
+    write_nova_excerpt: bool,
+
     /// With --once: also publish the samples. This counts as a new agent run, so the agent must be stopped
     #[arg(long, requires = "once")]
     publish: bool,
@@ -41,6 +46,8 @@ fn main() -> ExitCode {
         once::run(&args.config, args.publish, args.format)
     } else if args.check {
         doctor::run(&args.config, args.format)
+    } else if args.write_nova_excerpt {
+        nova_excerpt::write(&args.config)
     } else {
         ha_agent::run(&args.config)
     })

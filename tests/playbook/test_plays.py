@@ -88,6 +88,7 @@ class Plays(PlayTest):
         self.play({"kolla_action": "deploy", "CONFIG_DIR": str(self.directory), "api_interface": "lo",
                    "kolla_internal_vip_address": "192.0.2.250", "nova_instance_datadir_volume": "/var/lib/nova-nfs",
                    "cinder_backend_ceph": "yes", "monitor": "198.51.100.10", "ceilometer_ha_force": True,
+                   "node_config_directory": "/srv/kolla",
                    "ceilometer_ha_options": {"compute": {"host_tags": "rack:r1, control:false"}}})
 
         written = configparser.RawConfigParser()
@@ -96,6 +97,7 @@ class Plays(PlayTest):
         self.assertIn("@192.0.2.1:3306/", written["database"]["connection"])
         self.assertEqual(written["compute"]["host_tags"], "rack:r1, control:false, storage:true")
         self.assertEqual(written["compute"]["container_mounts"], "/var/lib/nova-nfs:/var/lib/nova")
+        self.assertEqual(written["compute"]["nova_config_files"], "/srv/kolla/nova-compute/nova.conf")
         self.assertEqual((self.directory / "proxy").read_text(), "192.0.2.250:3306")
         texts, repositories, skipped = json.loads((self.directory / "results.json").read_text())
         self.assertEqual({name: it.split() for name, it in texts.items()},
@@ -191,6 +193,7 @@ class Keys(PlayTest):
 class Boot(PlayTest):
     DROP_IN = "etc/systemd/system/kolla-nova_compute-container.service.d/ceilometer-ha.conf"
     RULES = "etc/tmpfiles.d/ceilometer-polling-ha.conf"
+    NOVA_CONF = "etc/kolla/nova-compute/nova.conf"
 
     def setUp(self) -> None:
         super().setUp()
@@ -200,6 +203,7 @@ class Boot(PlayTest):
         for unit in "kolla-nova_compute-container", "kolla-nova_compute_ironic-container":
             self.write(f"etc/systemd/system/{unit}.service", "")
         self.write("etc/fstab", "")
+        self.write(self.NOVA_CONF, "[DEFAULT]\n")
 
     def deploy(self, code: int = 0, before: str = ":", **variables: object) -> str:
         return self.play({"kolla_action": "deploy", "ceilometer_ha_mode": "auto", **variables}, code, before)
@@ -234,7 +238,7 @@ class Boot(PlayTest):
                                                  ["etc/libvirt/qemu", *volumes], "instance-0000002a")
 
     def test_another_directory_and_other_names_get_rules_of_their_own(self) -> None:
-        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\ninstance_name_template = %(uuid)s\n")
+        self.write(self.NOVA_CONF, "[DEFAULT]\ninstance_name_template = %(uuid)s\n")
         self.deploy(docker_runtime_directory="/srv/my docker")
         self.assert_only_a_boot_clears_the_flags(
             self.directory / self.RULES, ["etc/libvirt/qemu", "srv/my docker/volumes/nova_libvirt_qemu/_data"],
@@ -253,14 +257,48 @@ class Boot(PlayTest):
 
     def test_a_node_whose_share_is_not_mounted_is_refused(self) -> None:
         self.write("etc/fstab", "filer:/nova /srv/nova nfs4 defaults 0 0\n")
-        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\nstate_path = /data\n")
+        self.write(self.NOVA_CONF, "[DEFAULT]\nstate_path = /data\n")
         printed = self.deploy(code=2, nova_extra_volumes=["/srv/nova:/data"])
         self.assertIn("/srv/nova holds Nova's instances according to /etc/fstab, but is not mounted", printed)
 
     def test_a_node_that_resumes_guests_is_refused_outside_observe_mode(self) -> None:
-        self.write("etc/kolla/nova-compute/nova.conf", "[DEFAULT]\nresume_guests_state_on_host_boot = True\n")
+        self.write(self.NOVA_CONF, "[DEFAULT]\nresume_guests_state_on_host_boot = True\n")
         self.assertIn("is true in /etc/kolla/nova-compute/nova.conf", self.deploy(code=2))
         self.assertIn("before you leave observe mode", self.deploy(ceilometer_ha_mode="observe"))
+
+    def test_a_node_whose_nova_configuration_is_unknown_is_refused_and_keeps_its_rules(self) -> None:
+        (self.directory / self.NOVA_CONF).unlink()
+        self.assertIn("found no configuration in /etc/kolla/nova-compute/nova.conf", self.deploy(code=2))
+        self.write(self.RULES, "r! /etc/libvirt/qemu/autostart/vm-*.xml\n")
+        self.assertIn("nova_config_files before you leave observe mode", self.deploy(ceilometer_ha_mode="observe"))
+        self.assertTrue((self.directory / self.RULES).is_file())
+
+    def test_named_nova_files_must_be_readable_and_unambiguous(self) -> None:
+        option = "resume_guests_state_on_host_boot"
+        self.write("etc/on.conf", f"[DEFAULT]\n{option} = yes\n")
+        self.write("etc/off.d/1.conf", f"[DEFAULT]\r\n{option} = 'Off'\r\n")
+        self.write("etc/empty.conf", "# nothing\n")
+        self.write("etc/headless.conf", f"{option} = false\n")
+        self.write("etc/ceilometer/unclear.conf", f"[DEFAULT]\n{option} = true # for now\n")
+        self.write("etc/elsewhere.conf", "[DEFAULT]\ninstances_path = $pybasedir/instances\n")
+        cases = {"/etc/on.conf, /etc/off.d": "", "/etc/off.d, /etc/on.conf": "is true in /etc/on.conf",
+                 "/etc/off.d, /etc/absent.conf": "failed to read /etc/absent.conf",
+                 "/etc/empty.conf": "found no configuration", "/etc/headless.conf": "not a valid INI file",
+                 "unclear.conf": "neither true nor false", "/etc/elsewhere.conf": "other than state_path"}
+        tasks = [{"block": [role_tasks("check_boot", ceilometer_ha_options={"compute": {"nova_config_files": files}})],
+                  "rescue": [{"copy": {"content": "{{ ansible_failed_result.msg }}", "dest": f"refusal-{number}"}}]}
+                 for number, files in enumerate(cases)]
+        self.write("deploy.yml", json.dumps([{"hosts": "on", "gather_facts": False, "tasks": tasks}]))
+        self.deploy()
+        for number, (files, expected) in enumerate(cases.items()):
+            refusal = self.directory / f"refusal-{number}"
+            self.assertEqual(refusal.exists(), bool(expected), files)
+            if expected:
+                self.assertIn(expected, refusal.read_text())
+
+    def test_a_node_whose_mounts_cannot_be_listed_is_refused(self) -> None:
+        self.write_program("findmnt", "echo broken >&2; exit 1")
+        self.assertIn("a shared directory would be missed: broken", self.deploy(code=2))
 
 
 class Broker(PlayTest):

@@ -72,7 +72,8 @@ fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     }
     let mounts = &node.configuration.settings.compute.container_mounts;
     let directory = &node.configuration.settings.directory;
-    let clusters = disks::KnownClusters::read(Some(directory), mounts, &node.memory);
+    let nova_files = &node.configuration.settings.compute.nova_config_files;
+    let clusters = disks::KnownClusters::read(Some(directory), nova_files, mounts, &node.memory);
     let disks = match disks::of_guests(link, mounts, &clusters) {
         Ok(disks) => disks,
         Err(reason) => return vec![Code::disks_unchecked.found(reason.words())],

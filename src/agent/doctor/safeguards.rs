@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ha_doctor::{Code, Finding};
+use ha_support::log::Chain;
 
 use super::Node;
 use crate::pollsters::libvirt::disks::{self, NovaConfig};
@@ -11,11 +12,15 @@ use crate::pollsters::libvirt::safeguards::{Autostart, is_mount_required};
 
 pub(super) fn check(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     let root = Path::new("/");
-    let nova = NovaConfig::read();
-    let mut findings = judge_autostart(Autostart::read(root, nova.as_ref()));
+    let settings = &node.configuration.settings.compute;
+    let nova = NovaConfig::read(&settings.nova_config_files);
+    let mut findings = judge_autostart(Autostart::read(root, nova.as_ref().ok()));
+    if let Err(error) = &nova {
+        let found = format!("Nova's configuration is unknown: {}", Chain(error));
+        findings.push(Code::nova_config_unknown.found(found));
+    }
 
-    let container = &node.configuration.settings.compute.container_mounts;
-    match disks::shared_mount_points(link, container, nova.as_ref()) {
+    match disks::shared_mount_points(link, &settings.container_mounts, nova.as_ref().ok()) {
         Ok(mount_points) => {
             findings.extend(mount_points.iter().map(|point| judge_mount(root, point)));
         }
@@ -34,10 +39,10 @@ fn judge_autostart(autostart: Autostart) -> Vec<Finding> {
         findings.push(Code::autostart_rule_missing.found(found));
     }
     if autostart.libvirt_guests_starts {
-        let found = "libvirt-guests is enabled, and not set to ignore the guests at boot";
+        let found = "libvirt-guests may be enabled, and is not known to ignore the guests at boot";
         findings.push(Code::libvirt_guests_starts.found(found));
     }
-    if autostart.nova_resumes {
+    if autostart.nova_resumes == Some(true) {
         findings.push(Code::nova_resumes_guests.found("Nova starts guests at boot"));
     }
     findings

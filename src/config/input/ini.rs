@@ -20,6 +20,18 @@ pub struct Document {
     pub(crate) syntax_errors: Vec<SyntaxError>,
 }
 
+impl Document {
+    /// Whether the file has a section header.
+    pub fn has_sections(&self) -> bool {
+        !self.sections.is_empty()
+    }
+
+    /// Returns the number of the first line with a syntax error.
+    pub fn first_invalid_line(&self) -> Option<usize> {
+        self.syntax_errors.first().map(|error| error.line)
+    }
+}
+
 /// A section header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Section {

@@ -279,6 +279,9 @@ options! {
         /// Directories that the containers of Nova and libvirt see under another path, such as
         /// /srv/nova:/var/lib/nova. The agent needs them to find what a disk is stored on.
         container_mounts: Vec<ContainerMount>, takes: "list of HOST_PATH:CONTAINER_PATH";
+        /// nova-compute's configuration files, directories of *.conf files, or an excerpt of them. They show whether Nova
+        /// starts guests at boot, and where it keeps disks. Default: those in /etc/nova and kolla-ansible's.
+        nova_config_files: Vec<PathBuf>, reload: Restart, takes: "list of paths";
         /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
         storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::normalise_paths;
         /// Seconds between runs of a service or path probe while pings succeed. Otherwise it runs in every poll.

@@ -146,6 +146,8 @@ catalogue! {
         libvirt_guests_starts: Warn, "run the playbook, or set ON_BOOT=ignore in /etc/default/libvirt-guests (/etc/sysconfig/libvirt-guests on RPM systems)";
         /// Nova starts guests at boot.
         nova_resumes_guests: Warn, "set resume_guests_state_on_host_boot to false in nova.conf, and restart nova-compute and the agent";
+        /// Nova's configuration is missing, unreadable or invalid, so Nova may start guests at boot, and an empty node is no target for evacuations.
+        nova_config_unknown: Warn, "correct the file, or set `[compute] nova_config_files` to nova-compute's files or an excerpt of them; then restart the agent, whose unit copies what its user may not read";
     }
 
     check: Libvirt, subject: "instances directory", area: "" {

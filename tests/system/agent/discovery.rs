@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::one_node::{AgentConfig, OneNode, gateway_status, verdict};
 use crate::support::process::Process;
-use crate::support::{program, query, run, volumes, wait_for, wait_for_value};
+use crate::support::{program, query, run, run_unchecked, volumes, wait_for, wait_for_value};
 
 const UNIT: &str = include_str!("../../../packaging/systemd/ceilometer-polling-ha.service");
 const FIRST: &str = "ceph://10.77.1.11:3300";
@@ -63,6 +63,9 @@ fn monitor(lab: &OneNode, namespace: &str, port: &str) -> Process {
 
 /// Runs the unit's commands that make the excerpts, with the lab's directory as the root and the runtime directory.
 fn make_excerpts(lab: &OneNode) {
+    let flag = "--write-nova-excerpt";
+    assert!(UNIT.contains(&format!("/usr/bin/ceilometer-polling-ha {flag}\n")));
+    run(agent(lab).arg(flag));
     let root = lab.folder.path().to_str().unwrap();
     let lines = UNIT.lines();
     for script in lines.filter_map(|line| line.strip_prefix("ExecStartPre=-+/bin/sh -c ")) {
@@ -80,16 +83,26 @@ fn unit_copies_whether_nova_resumes_guests() {
     let lab = OneNode::new();
     let option = "resume_guests_state_on_host_boot = true";
     let nova_conf = format!("[DEFAULT]\n{option}\ntransport_url = rabbit://nova:s3cret@broker\n");
-    write(&lab, "etc/nova/nova.conf", &nova_conf);
+    write(&lab, "own/01-nova.conf", &nova_conf);
+    configure(&lab, "", "nova_config_files = own");
     make_excerpts(&lab);
     let excerpt = fs::read_to_string(lab.path("nova.conf")).unwrap();
-    assert_eq!(excerpt, format!("[DEFAULT]\n{option}\n"));
+    assert!(!excerpt.contains("s3cret"), "{excerpt}");
+
+    fs::remove_dir_all(lab.path("own")).unwrap();
+    let findings = run_unchecked(agent(&lab).arg("--check")).stdout;
+    let findings = String::from_utf8(findings).unwrap();
+    assert!(findings.contains("Nova starts guests"), "{findings}");
 }
 
 #[test]
 fn unit_copies_the_monitors_of_the_cluster_that_nova_names_and_no_secret() {
     let lab = OneNode::new();
-    configure(&lab, "", "");
+    configure(
+        &lab,
+        "",
+        "nova_config_files = etc/kolla/nova-compute/nova.conf",
+    );
     let path = lab.path("etc/ceph/az1.conf");
     let nova_conf = format!(
         "[libvirt]\r\nimages_type = rbd\r\nimages_rbd_ceph_conf = \"{}\"\r\nrbd_user = nova\r\n",

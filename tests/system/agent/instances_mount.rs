@@ -265,6 +265,14 @@ fn a_hung_mount_of_an_empty_host_is_unavailable_and_blocks_no_poll() {
 }
 
 #[test]
+fn an_empty_host_without_novas_configuration_reports_unknown_storage() {
+    let node = Node::new();
+    let _collector = node.lab.collector();
+    let _agent = node.agent("", "1");
+    Decider::of(&node.lab).wait_for("the start", "unknown:nova_config");
+}
+
+#[test]
 fn the_check_and_the_decider_follow_the_safeguards() {
     const MOUNT: (&str, &str) = ("libvirt", "instances directory");
     const AUTOSTART: (&str, &str) = ("libvirt", "autostart");
@@ -284,6 +292,11 @@ fn the_check_and_the_decider_follow_the_safeguards() {
 
     node.safeguards.prevent_autostart();
     node.safeguards.require_mount(&node.instances);
+    decider.wait_for_safeguards([false, true]);
+    node.check()
+        .expect(AUTOSTART, "warn", "is unknown", "nova_config_files");
+
+    fs::write(node.lab.path("nova.conf"), "[DEFAULT]\n").unwrap();
     decider.wait_for_safeguards([true, true]);
     let report = node.check();
     report.expect(MOUNT, "pass", "requires", "");

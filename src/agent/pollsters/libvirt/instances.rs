@@ -53,6 +53,8 @@ pub struct Instances {
     inventory: Inventory,
     /// The configured `container_mounts`.
     container: Vec<ContainerMount>,
+    /// The configured `nova_config_files`.
+    nova_files: Vec<PathBuf>,
     /// The directory of the agent's configuration file, which has Cinder's `ceph/*.conf`.
     config_directory: PathBuf,
     memory: SharedMemory,
@@ -106,6 +108,7 @@ impl Instances {
             timeout,
             inventory: Inventory::new(&context.settings.host, context.interval),
             container: container.to_vec(),
+            nova_files: context.settings.compute.nova_config_files.clone(),
             config_directory: context.settings.directory.clone(),
             memory: context.memory.clone(),
             directories: DirectoryWatch::new(container, context.bell.clone()),
@@ -137,7 +140,7 @@ impl Instances {
             .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));
         self.warn_if_libvirt_is_remote();
         self.read_definitions(now);
-        let config = NovaConfig::read();
+        let config = NovaConfig::read(&self.nova_files).ok();
         self.update_host_storage(config.as_ref());
         self.update_safeguards(config.as_ref());
 
@@ -219,7 +222,8 @@ impl Instances {
     /// Parses the definitions, resolves the storage of their disks, and stores the results in the inventory.
     fn store_definitions(&mut self, definitions: Vec<FetchedDefinition>, resolver: &Resolver) {
         let directory = Some(self.config_directory.as_path());
-        let clusters = KnownClusters::read(directory, &self.container, &self.memory);
+        let clusters =
+            KnownClusters::read(directory, &self.nova_files, &self.container, &self.memory);
         for fetched in definitions {
             let uuid = fetched.uuid;
             let Some(definition) = fetched.xml.and_then(|xml| read_definition(uuid, &xml)) else {

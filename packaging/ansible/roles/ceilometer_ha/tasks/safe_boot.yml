@@ -1,6 +1,8 @@
 ---
 # Nothing here restarts a service or a guest.
 - name: Clear the autostart flags where the package does not
+  # Without Nova's configuration, the domains' names are unknown, and rules from an earlier run may still be needed.
+  when: ceilometer_ha_boot.nova_problem | length == 0
   vars:
     path: /etc/tmpfiles.d/ceilometer-polling-ha.conf
     directories: "{{ (ceilometer_ha_packaged_libvirt_directories + [ceilometer_ha_boot.libvirt_directory] + ceilometer_ha_libvirt_directories) | unique }}"

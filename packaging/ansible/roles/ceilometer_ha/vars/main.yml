@@ -112,6 +112,8 @@ ceilometer_ha_has_broker: >-
   {{ not ceilometer_ha_has_own_broker_file | bool
      and (ceilometer_ha_nova_transport_urls | length > 0 or ceilometer_ha_brokers | length > 0 and ceilometer_ha_missed_brokers | length == 0) }}
 
+ceilometer_ha_kolla_nova_file: "{{ node_config_directory | default('/etc/kolla') }}/nova-compute/nova.conf"
+
 # As in packaging/tmpfiles.d.
 ceilometer_ha_packaged_libvirt_directories:
   - /etc/libvirt/qemu

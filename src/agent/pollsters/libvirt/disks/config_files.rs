@@ -26,14 +26,30 @@ pub(in crate::pollsters::libvirt) fn read_file(path: &Path) -> io::Result<String
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the sorted paths of `*.conf` in a directory, which may be missing.
+/// Returns a file's text, or `None` if there is no such file.
+pub(in crate::pollsters::libvirt) fn read_optional(path: &Path) -> io::Result<Option<String>> {
+    if is_absent(path) {
+        return Ok(None);
+    }
+    read_file(path).map(Some)
+}
+
+/// Whether there is certainly nothing at `path`. A dangling link may lead to a file that only this process cannot see.
+pub(super) fn is_absent(path: &Path) -> bool {
+    matches!(existing(fs::symlink_metadata(path)), Ok(None))
+}
+
+/// Returns the sorted paths of `*.conf` in a directory, which may be missing. As in a shell, that omits hidden files.
 pub(in crate::pollsters::libvirt) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let Some(entries) = existing(fs::read_dir(directory))? else {
         return Ok(Vec::new());
     };
     let mut paths = Vec::new();
     for entry in entries {
-        paths.push(entry?.path());
+        let entry = entry?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            paths.push(entry.path());
+        }
     }
     paths.retain(|path| {
         path.extension()

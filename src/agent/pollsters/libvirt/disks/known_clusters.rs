@@ -12,7 +12,7 @@
 //! `10.0.0.1:6789,10.0.0.2:6789`. An instance's `rbd_monitors` metadata has one entry for each distinct monitor list.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ha_config::{ContainerMount, services_of};
 use ha_model::storage_probe::{ProbeKind, address, other_port, server};
@@ -42,12 +42,13 @@ impl KnownClusters {
     /// Reads Nova's `ceph.conf`, and the files in `ceph` below the agent's configuration directory.
     pub(crate) fn read(
         directory: Option<&Path>,
+        nova_files: &[PathBuf],
         container: &[ContainerMount],
         memory: &SharedMemory,
     ) -> Self {
-        let nova_client = match NovaConfig::read() {
-            Some(config) => config.ceph,
-            None => CephClient::default(),
+        let nova_client = match NovaConfig::read(nova_files) {
+            Ok(config) => config.ceph,
+            Err(_) => CephClient::default(),
         };
         // A file that cannot be read is skipped.
         let mut configured_clusters = Vec::new();

@@ -15,6 +15,7 @@ mod directory_watch;
 mod known_clusters;
 mod nfs_mounts;
 mod nova_config;
+pub(crate) mod nova_files;
 mod nova_storage;
 mod rbd;
 pub(crate) mod services;

@@ -1,16 +1,12 @@
 //! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes, and
 //! whether it starts guests at boot.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
-use ha_config::ini::{self, Entry};
+use ha_config::ini::Entry;
 
 use super::ceph_cluster::CephClient;
-use super::config_files::{conf_files, excerpt, existing, read_file};
-
-/// The values that oslo.config reads as true, in any letter case.
-const TRUE_VALUES: [&str; 4] = ["true", "1", "on", "yes"];
+use super::nova_files::{NovaConfigError, NovaFiles};
 
 /// The settings that matter to an evacuation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,10 +28,18 @@ pub(super) enum ImageBackend {
 }
 
 impl NovaConfig {
-    /// Reads Nova's configuration files. The agent's user may lack the permission, so this falls back to an excerpt of
-    /// them that the systemd unit creates.
-    pub(crate) fn read() -> Option<Self> {
-        Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
+    /// Reads the files that the option `nova_config_files` names, or else the usual ones.
+    pub(crate) fn read(named_files: &[PathBuf]) -> Result<Self, NovaConfigError> {
+        Self::read_from(&NovaFiles::new(named_files))
+    }
+
+    pub(super) fn read_from(files: &NovaFiles<'_>) -> Result<Self, NovaConfigError> {
+        let entries = files.entries()?;
+        Ok(NovaConfig {
+            backend: image_backend(&entries),
+            ceph: ceph_client(&entries),
+            resumes_guests: resumes_guests(&entries)?,
+        })
     }
 
     /// Returns the instances directory, if Nova keeps disks in it.
@@ -43,27 +47,6 @@ impl NovaConfig {
         match &self.backend {
             ImageBackend::Files(directory) => Some(directory),
             ImageBackend::Rbd { .. } | ImageBackend::Lvm => None,
-        }
-    }
-
-    /// Reads Nova's files in `directory`, or the file `excerpt` if they are missing or unreadable.
-    pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
-        let text = match read_config_files(directory) {
-            Ok(text) if !text.is_empty() => text,
-            _ => read_file(excerpt?).ok()?,
-        };
-        if text.is_empty() {
-            return None;
-        }
-        Some(Self::parse(&text))
-    }
-
-    fn parse(text: &str) -> Self {
-        let entries = ini::read(text).entries;
-        NovaConfig {
-            backend: image_backend(&entries),
-            ceph: ceph_client(&entries),
-            resumes_guests: resumes_guests(&entries),
         }
     }
 }
@@ -105,29 +88,29 @@ fn ceph_client(entries: &[Entry]) -> CephClient {
     client
 }
 
-fn resumes_guests(entries: &[Entry]) -> bool {
-    option_value(entries, "DEFAULT", "resume_guests_state_on_host_boot")
-        .is_some_and(|value| TRUE_VALUES.contains(&value.to_ascii_lowercase().as_str()))
+fn resumes_guests(entries: &[Entry]) -> Result<bool, NovaConfigError> {
+    let value = option_value(entries, "DEFAULT", "resume_guests_state_on_host_boot");
+    // These are the values that oslo.config accepts.
+    match value.unwrap_or("false").to_ascii_lowercase().as_str() {
+        "true" | "1" | "on" | "yes" => Ok(true),
+        "false" | "0" | "off" | "no" => Ok(false),
+        _ => Err(NovaConfigError::InvalidResume),
+    }
 }
 
 /// Returns an option's value. The last assignment wins, and an empty value counts as not set.
 fn option_value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
-    let is_match = |entry: &&Entry| entry.section.eq_ignore_ascii_case(section) && entry.key == key;
+    let is_match =
+        |entry: &&Entry| normalise_section(&entry.section) == section && entry.key == key;
     let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
     value.filter(|value| !value.is_empty())
 }
 
-/// Concatenates the configuration files in the order in which nova-compute reads them. Fails if any file is unreadable,
-/// because it might override the other files.
-fn read_config_files(directory: &Path) -> io::Result<String> {
-    let drop_ins = conf_files(&directory.join("nova.conf.d"))?;
-    let main = ["nova.conf", "nova-compute.conf"].map(|name| directory.join(name));
-    let mut texts = Vec::new();
-    for path in main.iter().chain(&drop_ins) {
-        // `existing` turns "file not found" into `None`.
-        if let Some(text) = existing(read_file(path))? {
-            texts.push(text);
-        }
+/// oslo.config ignores the letter case of a section's name, but `[default]` is not `[DEFAULT]`.
+fn normalise_section(name: &str) -> String {
+    if name == "DEFAULT" {
+        name.to_owned()
+    } else {
+        name.to_ascii_lowercase()
     }
-    Ok(texts.join("\n\n"))
 }

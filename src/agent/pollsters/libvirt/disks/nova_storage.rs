@@ -16,32 +16,30 @@ use crate::pollsters::mounts::Mount;
 /// Where Nova keeps disks on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::pollsters::libvirt) struct HostStorage {
-    /// The storage locations; empty if unknown.
+    /// The storage locations.
     pub(in crate::pollsters::libvirt) stores: Vec<String>,
     pub(in crate::pollsters::libvirt) ceph_fsid: Option<String>,
 }
 
 impl Resolver {
     /// Determines where Nova stores disks on this host. Uses the locations of existing guest disks, or Nova's
-    /// configuration if the host has no guest disks.
+    /// configuration if the host has no guest disks. Without either, the location is `unknown:nova_config`, which no
+    /// guest has, so that no evacuation relies on this host.
     pub(in crate::pollsters::libvirt) fn host_storage<'a>(
         &self,
         guest_stores: impl Iterator<Item = &'a String>,
         config: Option<NovaConfig>,
     ) -> HostStorage {
         let mut stores = sort_and_truncate(guest_stores.cloned());
-        let Some(config) = config else {
-            return HostStorage {
-                stores,
-                ceph_fsid: None,
-            };
-        };
         if stores.is_empty() {
-            stores = self.configured_storage(&config.backend);
+            stores = match &config {
+                Some(config) => self.configured_storage(&config.backend),
+                None => vec![Backing::Unknown("nova_config".to_owned()).text()],
+            };
         }
         HostStorage {
             stores,
-            ceph_fsid: self.configured_ceph_fsid(&config),
+            ceph_fsid: config.and_then(|config| self.configured_ceph_fsid(&config)),
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) struct Search {
 /// the host has no guest. An empty host thus probes the storage too, and can confirm that it works.
 pub(crate) fn discover(guest_disks: &Disks, settings: &Settings) -> Search {
     let resolver = Resolver::for_nova(&settings.compute.container_mounts);
-    let nova = NovaConfig::read();
+    let nova = NovaConfig::read(&settings.compute.nova_config_files).ok();
     let mut search = Search::default();
 
     let nova_client = match &nova {

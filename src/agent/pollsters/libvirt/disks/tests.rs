@@ -6,6 +6,7 @@ use nix::unistd::{Uid, setfsuid};
 use tempfile::TempDir;
 
 use super::super::domain;
+use super::nova_files::NovaFiles;
 use super::*;
 
 const UUID: &str = "00000000-0000-4000-8000-000000000001";
@@ -111,6 +112,22 @@ impl Host {
             mounts: Mount::parse_table(&table).into(),
             devices: BlockDevices::new(self.root.join("sys")),
             ..Resolver::for_nova(&container)
+        }
+    }
+
+    fn nova_files<'a>(&'a self, named: &'a [PathBuf]) -> NovaFiles<'a> {
+        NovaFiles {
+            named,
+            root: &self.root,
+            excerpt: self.root.join("excerpt"),
+        }
+    }
+
+    /// Returns whether Nova resumes guests, or why that is unknown.
+    fn nova_resumes(&self, named: &[PathBuf]) -> Result<bool, String> {
+        match NovaConfig::read_from(&self.nova_files(named)) {
+            Ok(config) => Ok(config.resumes_guests),
+            Err(error) => Err(error.to_string()),
         }
     }
 
@@ -294,16 +311,15 @@ fn volumes_and_swap_are_excluded_from_nova_storage() {
 fn host_without_guests_reads_its_storage_from_nova_conf() {
     let host = Host::new();
     let root = host.root.display();
-    let excerpt = host.root.join("excerpt");
     let storage = |of_guests: &[String]| {
-        let config = NovaConfig::read_from(&host.root.join("etc"), Some(&excerpt));
+        let config = NovaConfig::read_from(&host.nova_files(&[])).ok();
         host.resolver().host_storage(of_guests.iter(), config)
     };
-    assert_eq!(storage(&[]), HostStorage::default());
+    assert_eq!(storage(&[]).stores, ["unknown:nova_config"]);
     host.write("excerpt", "[libvirt]\nimages_type=lvm");
     assert_eq!(storage(&[]).stores, ["local:lvm"]);
     host.write(
-        "etc/nova.conf",
+        "etc/nova/nova.conf",
         &format!("[DEFAULT]\nstate_path = {root}/nfs"),
     );
     assert_eq!(storage(&[]).stores, ["nfs:10.0.0.1:/nova/instances"]);
@@ -313,11 +329,56 @@ fn host_without_guests_reads_its_storage_from_nova_conf() {
         &format!("[global]\n\tmon host = a\n\tfsid = {UUID}"),
     );
     let rbd = format!("[libvirt]\nimages_type = rbd\nimages_rbd_ceph_conf = {root}/ceph.conf");
-    host.write("etc/nova.conf.d/ceph.conf", &rbd);
+    host.write("etc/nova/nova.conf.d/ceph.conf", &rbd);
     let stores = vec!["rbd:rbd".to_owned()];
     let ceph_fsid = Some(UUID.to_owned());
     assert_eq!(storage(&[]), HostStorage { stores, ceph_fsid });
     assert_eq!(storage(&["rbd:vms".to_owned()]).stores, ["rbd:vms"]);
+}
+
+#[test]
+fn nova_conf_is_known_only_if_it_is_understood() {
+    let host = Host::new();
+    assert!(host.nova_resumes(&[]).is_err());
+    for (text, expected) in [
+        ("[DEFAULT]", Some(false)),
+        ("[DEFAULT]\nRESUME = 'On'", Some(true)),
+        ("[DEFAULT]\nRESUME = 1\nRESUME: NO", Some(false)),
+        ("[DEFAULT]\nRESUME = 1\n[default]\nRESUME = 0", Some(true)),
+        ("# nothing", None),
+        ("RESUME = true", None),
+        ("[DEFAULT]\n  RESUME = true", None),
+        ("[DEFAULT]\nRESUME = true # for now", None),
+        ("[DEFAULT]\nRESUME = $other", None),
+    ] {
+        let text = text.replace("RESUME", "resume_guests_state_on_host_boot");
+        host.write("etc/nova/nova.conf", &text);
+        assert_eq!(host.nova_resumes(&[]).ok(), expected, "{text}");
+    }
+}
+
+#[test]
+fn every_file_of_nova_counts_and_only_their_own_excerpt_replaces_them() {
+    let host = Host::new();
+    let resumes = "[DEFAULT]\nresume_guests_state_on_host_boot = true";
+    host.write("etc/nova/nova.conf", "[DEFAULT]");
+    host.write("etc/kolla/nova-compute/nova.conf", resumes);
+    assert_eq!(host.nova_resumes(&[]), Ok(true));
+    let usual_excerpt = host.nova_files(&[]).make_excerpt().unwrap();
+
+    host.link("etc/nova/nova.conf.d/hidden.conf", "nowhere");
+    assert!(host.nova_resumes(&[]).unwrap_err().contains("hidden.conf"));
+    host.write("excerpt", &usual_excerpt);
+    assert_eq!(host.nova_resumes(&[]), Ok(true));
+
+    let named = [host.root.join("own")];
+    assert!(host.nova_resumes(&named).is_err());
+    host.write("own/nova.conf", "[database]\nconnection = s3cret");
+    let own_excerpt = host.nova_files(&named).make_excerpt().unwrap();
+    assert!(!own_excerpt.contains("s3cret"));
+    host.write("excerpt", &own_excerpt);
+    fs::remove_dir_all(host.root.join("own")).unwrap();
+    assert_eq!(host.nova_resumes(&named), Ok(false));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use super::{UNITS, unit_directories};
 use crate::pollsters::libvirt::disks::NovaConfig;
-use crate::pollsters::libvirt::disks::config_files::{existing, read_file};
+use crate::pollsters::libvirt::disks::config_files::{existing, read_optional};
 
 /// The package's rules for systemd-tmpfiles. The first of these files that exists hides the other.
 const RULE_FILES: [&str; 2] = [
@@ -33,8 +33,8 @@ pub(crate) struct Autostart {
     pub(crate) are_flags_removed: bool,
     /// Whether libvirt-guests may start the guests that ran before a shutdown.
     pub(crate) libvirt_guests_starts: bool,
-    /// Nova's `resume_guests_state_on_host_boot`.
-    pub(crate) nova_resumes: bool,
+    /// Nova's `resume_guests_state_on_host_boot`; `None` if Nova's configuration is unknown.
+    pub(crate) nova_resumes: Option<bool>,
 }
 
 impl Autostart {
@@ -43,12 +43,12 @@ impl Autostart {
         Autostart {
             are_flags_removed: has_removal_rule(root).unwrap_or(false),
             libvirt_guests_starts: libvirt_guests_starts(root).unwrap_or(true),
-            nova_resumes: nova.is_some_and(|config| config.resumes_guests),
+            nova_resumes: nova.map(|config| config.resumes_guests),
         }
     }
 
     pub(crate) fn is_prevented(self) -> bool {
-        self.are_flags_removed && !self.libvirt_guests_starts && !self.nova_resumes
+        self.are_flags_removed && !self.libvirt_guests_starts && self.nova_resumes == Some(false)
     }
 
     /// Whether a boot may start this domain even if its instance has left the host. Nova resumes only instances that
@@ -61,7 +61,7 @@ impl Autostart {
 
 fn has_removal_rule(root: &Path) -> io::Result<bool> {
     for name in RULE_FILES {
-        if let Some(rules) = existing(read_file(&root.join(name)))? {
+        if let Some(rules) = read_optional(&root.join(name))? {
             return Ok(rules.lines().any(is_removal_rule));
         }
     }
@@ -77,7 +77,8 @@ fn is_removal_rule(line: &str) -> bool {
 }
 
 fn libvirt_guests_starts(root: &Path) -> io::Result<bool> {
-    if !is_libvirt_guests_enabled(root)? {
+    // If the units cannot be listed, only the settings can show that it is harmless.
+    if !is_libvirt_guests_enabled(root).unwrap_or(true) {
         return Ok(false);
     }
     let mut actions = on_boot_actions(root, GUESTS_SETTINGS)?;
@@ -94,7 +95,7 @@ fn is_libvirt_guests_enabled(root: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let lists_dependencies = |name: &str| name.ends_with(".wants") || name.ends_with(".requires");
-    for directory in existing(unit_directories(root, lists_dependencies))?.unwrap_or_default() {
+    for directory in unit_directories(root, lists_dependencies)? {
         if existing(fs::symlink_metadata(directory.join(GUESTS_UNIT)))?.is_some() {
             return Ok(true);
         }
@@ -106,17 +107,23 @@ fn is_libvirt_guests_enabled(root: &Path) -> io::Result<bool> {
 fn on_boot_actions(root: &Path, names: [&str; 2]) -> io::Result<Vec<String>> {
     let mut actions = Vec::new();
     for name in names {
-        let script = existing(read_file(&root.join(name)))?.unwrap_or_default();
+        let script = read_optional(&root.join(name))?.unwrap_or_default();
         let last_value = script.lines().rev().find_map(assigned_action);
         actions.extend(last_value.map(str::to_owned));
     }
     Ok(actions)
 }
 
+/// Returns the value that a line gives `ON_BOOT`. For anything but a plain assignment, that is the whole command, which
+/// never equals `ignore`.
 fn assigned_action(line: &str) -> Option<&str> {
-    let mut words = line.split_whitespace();
-    let assignment = words.find(|word| *word != "export")?;
-    let value = assignment.strip_prefix("ON_BOOT=")?;
+    let command = line.split(" #").next()?.trim();
+    let may_assign = command.contains("ON_BOOT=") || command.contains("ON_BOOT:=");
+    if command.starts_with('#') || !may_assign {
+        return None;
+    }
+    let assignment = command.trim_start_matches("export ").trim_start();
+    let value = assignment.strip_prefix("ON_BOOT=").unwrap_or(command);
     Some(value.trim_matches(['"', '\'']))
 }
 
@@ -134,7 +141,27 @@ mod tests {
     );
 
     fn read(files: &[(&str, &str)]) -> Autostart {
-        Autostart::read(root_with(files).path(), None)
+        let root = root_with(files);
+        fs::create_dir_all(root.path().join(UNITS)).unwrap();
+        Autostart {
+            nova_resumes: Some(false),
+            ..Autostart::read(root.path(), None)
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_no_safeguard() {
+        let root = root_with(&[(RULE_FILES[1], RULE)]);
+        let read = || Autostart::read(root.path(), None);
+        assert!(read().libvirt_guests_starts, "the units are unknown");
+
+        fs::create_dir_all(root.path().join(UNITS)).unwrap();
+        assert!(read().are_flags_removed && !read().libvirt_guests_starts);
+        assert!(!read().is_prevented(), "Nova's configuration is unknown");
+
+        fs::create_dir_all(root.path().join("etc/tmpfiles.d")).unwrap();
+        symlink("/nowhere", root.path().join(RULE_FILES[0])).unwrap();
+        assert!(!read().are_flags_removed);
     }
 
     #[test]
@@ -155,12 +182,15 @@ mod tests {
         let ignores_by_default = (debian_script, "ON_BOOT=\"ignore\"\n");
         let starts_by_default = (upstream_script, "ON_BOOT=\"start\"\n");
         #[rustfmt::skip]
-        let table: [(&[(&str, &str)], bool); 8] = [
+        let table: [(&[(&str, &str)], bool); 11] = [
             (&[(debian, "ON_BOOT=start")], false),
             (&[ENABLED], true),
             (&[ENABLED, ignores_by_default, (debian, "#ON_BOOT=start")], false),
             (&[ENABLED, ignores_by_default, (debian, "ON_BOOT=ignore\n export ON_BOOT=start")], true),
             (&[ENABLED, ignores_by_default, (debian, "ON_BOOT=$ACTION")], true),
+            (&[ENABLED, ignores_by_default, (debian, "readonly ON_BOOT=start")], true),
+            (&[ENABLED, ignores_by_default, (debian, "START_DELAY=5; ON_BOOT=start")], true),
+            (&[ENABLED, ignores_by_default, (debian, "ON_BOOT=ignore ON_BOOT=start")], true),
             (&[ENABLED, starts_by_default, (red_hat, "# ON_BOOT=ignore")], true),
             (&[ENABLED, starts_by_default, (red_hat, "ON_BOOT='ignore' # for Nova")], false),
             (&[ENABLED, (debian, "ON_BOOT=ignore"), (red_hat, "ON_BOOT=start")], true),

@@ -3,8 +3,8 @@
 //! Nothing may start a guest at boot, since it may run elsewhere by then. And nova-compute must not start without the
 //! mount of a shared instances directory, or the host from which a guest came deletes its disks.
 //!
-//! Only small files below `/etc` and `/usr` are read, which any user may do. A file that cannot be read never counts in
-//! favour of a safeguard.
+//! Only small files below `/etc` and `/usr` are read, which any user may do. What cannot be read or understood never
+//! counts in favour of a safeguard.
 
 mod autostart;
 mod required_mounts;
