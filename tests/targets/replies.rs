@@ -26,7 +26,7 @@ pub(super) fn replies(bytes: &[u8]) {
         }
     }
     let _ = icmp::sequence_of_request(bytes);
-    let _ = connections::read_connections(bytes, &mut Vec::new());
+    let _ = connections::read_sockets(bytes, &mut connections::Sockets::default());
     let _ = CephClient::parse_sessions(&String::from_utf8_lossy(bytes))
         .map(|all| all.iter().all(CephClient::may_break_locks));
     let entries: Vec<_> = bytes.as_chunks().0.iter().copied().map(LogEntry).collect();

@@ -155,6 +155,50 @@ fn storage_is_not_lost_while_only_new_connections_fail() {
     });
 }
 
+/// Runs a server that echoes what it receives on this port.
+fn echo_server(lab: &OneNode, namespace: &str, port: &str) -> Process {
+    let mut command = lab.command(namespace, "busybox".as_ref());
+    command.args(["nc", "-ll", "-p", port, "-e", "cat"]);
+    let server = Process::start(&mut command, &lab.path(&format!("{namespace}-echo.log")));
+    wait_for("the server to listen", || {
+        let listeners = lab.inside(namespace, "ss -ltn");
+        listeners.contains(port).then_some(())
+    });
+    server
+}
+
+/// Runs a process of this user on the node that keeps exchanging data with the OSD port of `gw2`.
+fn osd_client(lab: &OneNode, user: &str) -> Process {
+    let script = "exec 3<>/dev/tcp/10.77.1.12/6804; echo connected; \
+                  while echo >&3 && read -r <&3; do sleep 0.1; done";
+    let mut command = lab.command("node", "setpriv".as_ref());
+    command.args(["--reuid", user, "bash", "-ec", script]);
+    let client = Process::start(&mut command, &lab.path(&format!("client-{user}.log")));
+    client.wait_for_log("connected");
+    client
+}
+
+#[test]
+fn heartbeats_between_osds_hide_no_loss_but_a_guests_traffic_counts() {
+    let lab = OneNode::new();
+    let _collector = lab.collector();
+    let _own_osd = echo_server(&lab, "node", "6800");
+    let _neighbour = echo_server(&lab, "gw2", "6804");
+    let _heartbeats = osd_client(&lab, "0");
+    let _agent = lab.agent(&AgentConfig::new(&[GATEWAY]));
+    wait_until_up(&lab, &[GATEWAY]);
+
+    lab.inside("switch", "ip link set gw1 down");
+    // Traffic overrules the probes from the second failed round on.
+    wait_for("five verdicts of a loss", || {
+        lab.verdicts().ends_with(&[0.0; 5]).then_some(())
+    });
+    assert_eq!(lab.failures(), []);
+
+    let _guest = osd_client(&lab, "65534");
+    lab.wait_for_node("an unknown state", |node| verdict(node) == "unknown");
+}
+
 #[test]
 fn service_probe_without_pings_detects_a_cut_cable_and_an_indirect_route() {
     let lab = OneNode::new();

@@ -151,13 +151,13 @@ impl StoragePollster {
             return verdict;
         }
         let now = clock::now();
-        let connections = connections::established().unwrap_or_else(|error| {
+        let sockets = connections::list().unwrap_or_else(|error| {
             if now_and_then("connections", "", now).is_some() {
                 tracing::warn!(%error, "failed to list the TCP connections");
             }
-            Vec::new()
+            connections::Sockets::default()
         });
-        self.traffic.update(connections, now);
+        self.traffic.update(sockets, now);
 
         let mut pinged = self.gateways().iter().zip(gateways);
         if pings == Ok(false)

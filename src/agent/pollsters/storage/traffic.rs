@@ -5,21 +5,23 @@
 //! Every probe needs a new connection or a ping. A stateful firewall or a full conntrack table drops those, while the
 //! guests keep working. Only traffic after the failure was noticed counts, so a cut link is reported without delay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use ha_model::storage_probe::{ProbeKind, other_port, port};
 
-use super::connections::Connection;
+use super::connections::{Connection, Owner, Sockets};
 
 /// How long an exchange of data shows that a connection works. An idle Ceph client sends a keepalive every 10 s, and an
 /// iSCSI initiator every 5 s.
 const WORKS_FOR: Duration = Duration::from_secs(25);
 
-/// The default ports of Ceph's monitors, OSDs and metadata servers.
-const CEPH_PORTS: [RangeInclusive<u16>; 3] = [3300..=3300, 6789..=6789, 6800..=7568];
+/// The default ports of Ceph's OSDs, which its managers and metadata servers share.
+const OSD_PORTS: RangeInclusive<u16> = 6800..=7568;
+/// The same with those of its monitors.
+const CEPH_PORTS: [RangeInclusive<u16>; 3] = [3300..=3300, 6789..=6789, OSD_PORTS];
 const NFS_PORT: u16 = 2049;
 const ISCSI_PORT: u16 = 3260;
 
@@ -46,9 +48,9 @@ pub(super) struct FailedProbe<'a> {
 
 impl Traffic {
     /// Takes the current counters. Data must flow both ways, because a link can fail in one direction.
-    pub(super) fn update(&mut self, connections: Vec<Connection>, now: Instant) {
+    pub(super) fn update(&mut self, sockets: Sockets, now: Instant) {
         let mut known = std::mem::take(&mut self.by_cookie);
-        for connection in connections {
+        for connection in without_osd_traffic(sockets) {
             let mut progress = known.remove(&connection.cookie).unwrap_or(Progress {
                 connection,
                 exchanged_at: None,
@@ -99,18 +101,51 @@ impl FailedProbe<'_> {
     }
 }
 
+/// Returns the connections, except those from this node's OSDs to other OSDs. Converged hosts that are cut off together
+/// go on exchanging heartbeats over them, while no guest reaches its disks.
+///
+/// A guest that shares both the user and the cgroup of an OSD still counts through its session with a monitor.
+fn without_osd_traffic(sockets: Sockets) -> Vec<Connection> {
+    let osd_owners: BTreeSet<Owner> = sockets
+        .listeners
+        .iter()
+        .filter(|listener| OSD_PORTS.contains(&listener.port))
+        .map(|listener| listener.owner)
+        .collect();
+    let mut connections = sockets.connections;
+    connections.retain(|connection| {
+        let is_to_osd = OSD_PORTS.contains(&connection.peer.port());
+        !(is_to_osd && osd_owners.contains(&connection.owner))
+    });
+    connections
+}
+
 #[cfg(test)]
 mod tests {
     use ha_model::storage_probe::address;
     use ha_support::clock;
 
+    use super::super::connections::Listener;
     use super::*;
 
     const MONITOR: &str = "ceph://10.0.0.1:3300";
 
+    const GUEST: Owner = Owner {
+        user: 0,
+        cgroup: Some(7),
+    };
+
+    fn only(connection: Connection) -> Sockets {
+        Sockets {
+            connections: vec![connection],
+            listeners: Vec::new(),
+        }
+    }
+
     fn connection(local: &str, peer: &str, acknowledged: u64, received: u64) -> Connection {
         Connection {
             cookie: 1,
+            owner: GUEST,
             local: local.parse().unwrap(),
             peer: peer.parse().unwrap(),
             acknowledged,
@@ -144,7 +179,7 @@ mod tests {
         ] {
             let now = start + Duration::from_secs(seconds);
             let current = connection("10.0.0.9", "10.0.0.1:3300", acknowledged, received);
-            traffic.update(vec![current], now);
+            traffic.update(only(current), now);
             assert_eq!(
                 traffic.contradicts(&probe(MONITOR), now),
                 expected,
@@ -153,8 +188,29 @@ mod tests {
         }
 
         let closed_at = start + Duration::from_secs(31);
-        traffic.update(Vec::new(), closed_at);
+        traffic.update(Sockets::default(), closed_at);
         assert!(!traffic.contradicts(&probe(MONITOR), closed_at));
+    }
+
+    #[test]
+    fn only_what_an_osds_owner_sends_to_other_osds_is_ignored() {
+        let other_user = Owner { user: 167, ..GUEST };
+        let other_cgroup = Owner {
+            cgroup: Some(8),
+            ..GUEST
+        };
+        for (owner, port, peer, is_counted) in [
+            (GUEST, 6802, "10.0.0.5:6804", false),
+            (GUEST, 6802, "10.0.0.1:3300", true),
+            (GUEST, 5900, "10.0.0.5:6804", true),
+            (other_user, 6802, "10.0.0.5:6804", true),
+            (other_cgroup, 6802, "10.0.0.5:6804", true),
+        ] {
+            let mut sockets = only(connection("10.0.0.9", peer, 0, 0));
+            sockets.listeners.push(Listener { owner, port });
+            let counted = without_osd_traffic(sockets);
+            assert_eq!(!counted.is_empty(), is_counted, "{owner:?} {port} {peer}");
+        }
     }
 
     #[test]
