@@ -213,17 +213,20 @@ class Boot(PlayTest):
 
     def assert_only_a_boot_clears_the_flags(self, rules: Path, directories: list[str], domain: str) -> None:
         root = self.directory / "root"
+        suffixes = [".xml", ".xml.once"]
         self.write(f"root/{self.RULES}", rules.read_text())
         for directory in directories:
             (root / directory / "autostart").mkdir(parents=True)
             for name in domain, "router":
                 self.write(f"root/{directory}/{name}.xml", "<domain/>")
                 # As libvirt makes them. Those of a container lead nowhere on its host.
-                (root / directory / f"autostart/{name}.xml").symlink_to(f"/etc/libvirt/qemu/{name}.xml")
+                for suffix in suffixes:
+                    (root / directory / f"autostart/{name}{suffix}").symlink_to(f"/etc/libvirt/qemu/{name}.xml")
         for options, left in ([], [domain, "router"]), (["--boot"], ["router"]):
             subprocess.run(["systemd-tmpfiles", f"--root={root}", "--create", "--remove", *options], check=True)
             for directory in directories:
-                self.assertEqual(sorted(path.stem for path in (root / directory / "autostart").iterdir()), left)
+                self.assertCountEqual(os.listdir(root / directory / "autostart"),
+                                      [name + suffix for name in left for suffix in suffixes])
                 self.assertTrue((root / directory / f"{domain}.xml").exists())
 
     def test_the_package_clears_the_autostart_flags_in_the_usual_places(self) -> None:

@@ -38,6 +38,10 @@ fn judge_autostart(autostart: Autostart) -> Vec<Finding> {
         let found = "no rule removes the autostart flags of Nova's guests at boot";
         findings.push(Code::autostart_rule_missing.found(found));
     }
+    if !autostart.are_once_flags_removed {
+        let found = "a rule for autostart/instance-*.xml lacks its twin for the one-time flags, instance-*.xml.once";
+        findings.push(Code::autostart_rule_missing.found(found));
+    }
     if autostart.libvirt_guests_starts {
         let found = "libvirt-guests may be enabled, and is not known to ignore the guests at boot";
         findings.push(Code::libvirt_guests_starts.found(found));

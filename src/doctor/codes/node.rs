@@ -141,7 +141,7 @@ catalogue! {
         /// Nothing starts Nova's guests when the node boots.
         autostart_prevented: Pass;
         /// The rule that removes the autostart flags of Nova's guests at boot is missing or overridden.
-        autostart_rule_missing: Warn, "run the playbook, or put `r! /etc/libvirt/qemu/autostart/instance-*.xml` into /etc/tmpfiles.d/ceilometer-polling-ha.conf";
+        autostart_rule_missing: Warn, "run the playbook, or put the lines `r! /etc/libvirt/qemu/autostart/instance-*.xml` and `r! /etc/libvirt/qemu/autostart/instance-*.xml.once` into /etc/tmpfiles.d/ceilometer-polling-ha.conf";
         /// libvirt-guests may start guests at boot.
         libvirt_guests_starts: Warn, "run the playbook, or set ON_BOOT=ignore in /etc/default/libvirt-guests (/etc/sysconfig/libvirt-guests on RPM systems)";
         /// Nova starts guests at boot.

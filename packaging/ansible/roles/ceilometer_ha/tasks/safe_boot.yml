@@ -12,8 +12,8 @@
       ansible.builtin.copy:
         content: |
           # Managed by Ansible. It replaces the file in /usr/lib/tmpfiles.d.
-          {% for directory, pattern in directories | product(ceilometer_ha_boot.domain_patterns) %}
-          r! {{ (directory ~ '/autostart/' ~ pattern ~ '.xml') | ceilometer_ha_systemd_path }}
+          {% for directory, pattern, suffix in directories | product(ceilometer_ha_boot.domain_patterns, ['.xml', '.xml.once']) %}
+          r! {{ (directory ~ '/autostart/' ~ pattern ~ suffix) | ceilometer_ha_systemd_path }}
           {% endfor %}
         dest: "{{ path }}"
         mode: "0644"

@@ -15,6 +15,8 @@ const RULE_FILES: [&str; 2] = [
 
 /// The end of the path in a rule that removes the autostart links of Nova's domains.
 const LINK_PATTERN: &str = "/autostart/instance-*.xml";
+/// What libvirt 11.2 and later appends to the name of a link that starts its domain at the next boot only.
+const ONCE_SUFFIX: &str = ".once";
 /// The beginning of the domain names that [`LINK_PATTERN`] matches.
 const DOMAIN_PREFIX: &str = "instance-";
 
@@ -31,6 +33,8 @@ const GUESTS_SCRIPTS: [&str; 2] = [
 pub(crate) struct Autostart {
     /// Whether the autostart flags of Nova's domains are removed before libvirt starts.
     pub(crate) are_flags_removed: bool,
+    /// Whether each of those rules has a twin for the one-time flags, which libvirt can set when the host shuts down.
+    pub(crate) are_once_flags_removed: bool,
     /// Whether libvirt-guests may start the guests that ran before a shutdown.
     pub(crate) libvirt_guests_starts: bool,
     /// Nova's `resume_guests_state_on_host_boot`; `None` if Nova's configuration is unknown.
@@ -40,15 +44,26 @@ pub(crate) struct Autostart {
 impl Autostart {
     /// Reads the files below `root`.
     pub(crate) fn read(root: &Path, nova: Option<&NovaConfig>) -> Self {
+        let rules = read_rules(root).unwrap_or_default();
+        let removed: Vec<&str> = rules.lines().filter_map(removed_at_boot).collect();
+        let links: Vec<&str> = removed
+            .iter()
+            .copied()
+            .filter(|path| path.ends_with(LINK_PATTERN))
+            .collect();
+        let has_once_rule =
+            |path: &&str| removed.contains(&format!("{path}{ONCE_SUFFIX}").as_str());
         Autostart {
-            are_flags_removed: has_removal_rule(root).unwrap_or(false),
+            are_flags_removed: !links.is_empty(),
+            are_once_flags_removed: links.iter().all(has_once_rule),
             libvirt_guests_starts: libvirt_guests_starts(root).unwrap_or(true),
             nova_resumes: nova.map(|config| config.resumes_guests),
         }
     }
 
     pub(crate) fn is_prevented(self) -> bool {
-        self.are_flags_removed && !self.libvirt_guests_starts && self.nova_resumes == Some(false)
+        let are_all_flags_removed = self.are_flags_removed && self.are_once_flags_removed;
+        are_all_flags_removed && !self.libvirt_guests_starts && self.nova_resumes == Some(false)
     }
 
     /// Whether a boot may start this domain even if its instance has left the host. Nova resumes only instances that
@@ -59,21 +74,22 @@ impl Autostart {
     }
 }
 
-fn has_removal_rule(root: &Path) -> io::Result<bool> {
+fn read_rules(root: &Path) -> io::Result<String> {
     for name in RULE_FILES {
         if let Some(rules) = read_optional(&root.join(name))? {
-            return Ok(rules.lines().any(is_removal_rule));
+            return Ok(rules);
         }
     }
-    Ok(false)
+    Ok(String::new())
 }
 
-fn is_removal_rule(line: &str) -> bool {
-    let mut fields = line.split_whitespace();
-    fields.next() == Some("r!")
-        && fields
-            .next()
-            .is_some_and(|path| path.ends_with(LINK_PATTERN))
+/// Returns the path of a rule that removes files at boot.
+fn removed_at_boot(rule: &str) -> Option<&str> {
+    let mut fields = rule.split_whitespace();
+    if fields.next()? != "r!" {
+        return None;
+    }
+    fields.next()
 }
 
 fn libvirt_guests_starts(root: &Path) -> io::Result<bool> {
@@ -134,7 +150,8 @@ mod tests {
     use super::super::root_with;
     use super::*;
 
-    const RULE: &str = "r! /etc/libvirt/qemu/autostart/instance-*.xml\n";
+    const RULE: &str = "r! /etc/libvirt/qemu/autostart/instance-*.xml\n\
+                        r! /etc/libvirt/qemu/autostart/instance-*.xml.once\n";
     const ENABLED: (&str, &str) = (
         "etc/systemd/system/multi-user.target.wants/libvirt-guests.service",
         "",
@@ -173,6 +190,13 @@ mod tests {
         for rules in ["", &format!("# {RULE}"), "r! /etc/libvirt/other-*.xml"] {
             assert!(!read(&[(own, rules), (packaged, RULE)]).is_prevented());
         }
+    }
+
+    #[test]
+    fn each_directory_needs_a_rule_for_one_time_flags_too() {
+        let rules = format!("{RULE}r! /srv/qemu/autostart/instance-*.xml\n");
+        let autostart = read(&[(RULE_FILES[0], &rules)]);
+        assert!(autostart.are_flags_removed && !autostart.is_prevented());
     }
 
     #[test]
