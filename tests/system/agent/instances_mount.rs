@@ -237,6 +237,26 @@ fn a_mount_that_appears_after_the_boot_is_reported_for_the_host_and_its_guest() 
 }
 
 #[test]
+fn a_stray_file_below_an_unmounted_volume_is_not_a_local_disk() {
+    for directory in ["/var/lib/nova/mnt/a", "/var/lib/nova-mnt/a"] {
+        let node = Node::new();
+        let _collector = node.lab.collector();
+        let guest = node
+            .guest()
+            .replace(node.instances.to_str().unwrap(), directory);
+        let agent = node.agent_command(&guest, "1");
+        let script = format!(
+            "mount -t tmpfs lib /var/lib; install -D /dev/null {directory}/{UUID}/disk; exec \"$@\""
+        );
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &script, "sh"]);
+        command.arg(agent.get_program()).args(agent.get_args());
+        let _agent = Process::start(&mut command, &node.lab.path("agent.log"));
+        node.wait_for_guest_on("unknown:file");
+    }
+}
+
+#[test]
 fn a_hung_mount_of_an_empty_host_is_unavailable_and_blocks_no_poll() {
     let node = Node::new();
     let share = node.share();

@@ -50,8 +50,8 @@ const LIST_BYTES_MAX: usize = 320;
 const DEFINITIONS_PER_REQUEST: usize = 64;
 /// Maximum number of symbolic links to follow in one path.
 const LINKS_MAX: usize = 8;
-/// The directory in which Nova mounts volumes. They are mounted only while in use.
-const NOVA_MOUNTS: &str = "/var/lib/nova/mnt";
+/// The directories in which Nova mounts volumes while they are in use: its default, and kolla-ansible's from 2026.2.
+const NOVA_MOUNTS: [&str; 2] = ["/var/lib/nova/mnt", "/var/lib/nova-mnt"];
 
 /// The backing storage of a disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -260,15 +260,15 @@ impl Resolver {
 
     /// Creates a resolver for paths as Nova and libvirt see them, from inside their containers if they have any.
     pub(super) fn for_nova(container: &[ContainerMount]) -> Self {
-        // kolla-ansible shares this directory with the host, wherever the rest of /var/lib/nova comes from.
-        let volume_directory = ContainerMount {
-            host: NOVA_MOUNTS.into(),
-            container: NOVA_MOUNTS.into(),
-        };
+        // kolla-ansible shares these directories with the host, wherever the rest of /var/lib/nova comes from.
+        let volume_directories = NOVA_MOUNTS.map(|directory| ContainerMount {
+            host: directory.into(),
+            container: directory.into(),
+        });
         Resolver {
             mounts: OnceCell::new(),
             devices: BlockDevices::new("/sys".into()),
-            container: [&[volume_directory], container].concat(),
+            container: [&volume_directories, container].concat(),
         }
     }
 
@@ -369,7 +369,7 @@ impl Resolver {
                     let is_last_component = prefix == path;
                     // Existing on a local disk proves nothing below `NOVA_MOUNTS`, where a volume may just not be
                     // mounted at the moment.
-                    if is_last_component && !prefix.starts_with(NOVA_MOUNTS) {
+                    if is_last_component && !is_below_nova_mounts(&prefix) {
                         return Some(prefix);
                     }
                 }
@@ -382,7 +382,7 @@ impl Resolver {
                 // Only root may search a container engine's volumes, so a path below `container_mounts` is accepted as
                 // it is. `NOVA_MOUNTS` is excluded for the same reason as above.
                 PathEntry::Inaccessible
-                    if self.is_mounted_into_container(path) && !path.starts_with(NOVA_MOUNTS) =>
+                    if self.is_mounted_into_container(path) && !is_below_nova_mounts(path) =>
                 {
                     return Some(path.to_owned());
                 }
@@ -467,6 +467,12 @@ impl Resolver {
             other => Backing::unknown(other),
         }
     }
+}
+
+fn is_below_nova_mounts(path: &Path) -> bool {
+    NOVA_MOUNTS
+        .iter()
+        .any(|directory| path.starts_with(directory))
 }
 
 /// Returns the backing storage of a disk that QEMU accesses directly over the network.
