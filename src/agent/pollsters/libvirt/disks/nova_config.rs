@@ -36,7 +36,7 @@ impl NovaConfig {
     pub(super) fn read_from(files: &NovaFiles<'_>) -> Result<Self, NovaConfigError> {
         let entries = files.entries()?;
         Ok(NovaConfig {
-            backend: image_backend(&entries),
+            backend: image_backend(&entries)?,
             ceph: ceph_client(&entries),
             resumes_guests: resumes_guests(&entries)?,
         })
@@ -52,16 +52,19 @@ impl NovaConfig {
 }
 
 /// Returns the configured backend. An option that is not set has Nova's default.
-fn image_backend(entries: &[Entry]) -> ImageBackend {
-    match option_value(entries, "libvirt", "images_type") {
-        Some("rbd") => {
+fn image_backend(entries: &[Entry]) -> Result<ImageBackend, NovaConfigError> {
+    match option_value(entries, "libvirt", "images_type").unwrap_or("default") {
+        "rbd" => {
             let pool = option_value(entries, "libvirt", "images_rbd_pool").unwrap_or("rbd");
-            ImageBackend::Rbd {
+            Ok(ImageBackend::Rbd {
                 pool: pool.to_owned(),
-            }
+            })
         }
-        Some("lvm") => ImageBackend::Lvm,
-        _ => ImageBackend::Files(instances_path(entries)),
+        "lvm" => Ok(ImageBackend::Lvm),
+        "default" | "flat" | "ploop" | "qcow2" | "raw" => {
+            Ok(ImageBackend::Files(instances_path(entries)))
+        }
+        _ => Err(NovaConfigError::InvalidImagesType),
     }
 }
 

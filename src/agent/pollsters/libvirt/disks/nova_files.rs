@@ -40,12 +40,14 @@ pub(crate) enum NovaConfigError {
     NotFound,
     #[error("failed to read {path}")]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{path}:{line}: expected `[section]`, or `option = value` below one")]
+    #[error("{path}:{line}: expected a section header, or `option = value` below one")]
     Syntax { path: PathBuf, line: usize },
     #[error("found no section, such as [DEFAULT], in Nova's configuration files")]
     Empty,
     #[error("resume_guests_state_on_host_boot is neither true nor false")]
     InvalidResume,
+    #[error("images_type is none of default, flat, lvm, ploop, qcow2, raw and rbd")]
+    InvalidImagesType,
 }
 
 /// The places in which Nova's configuration is looked for.

@@ -350,6 +350,8 @@ fn nova_conf_is_known_only_if_it_is_understood() {
         ("[DEFAULT]\n  RESUME = true", None),
         ("[DEFAULT]\nRESUME = true # for now", None),
         ("[DEFAULT]\nRESUME = $other", None),
+        ("[libvirt]\nimages_type = qcow2", Some(false)),
+        ("[libvirt]\nimages_type = RBD", None),
     ] {
         let text = text.replace("RESUME", "resume_guests_state_on_host_boot");
         host.write("etc/nova/nova.conf", &text);
