@@ -170,6 +170,8 @@ async fn restore_incident(scratch: &mut Scratch, release: &str, file: &str) {
         scratch.run(&as_replacements(&dump)).await;
     }
     Database::dbsync(&scratch.url).await.unwrap();
+    // From 0.8, the demo's hosts have keys of their own, which are not recorded. These tests sign with the secret.
+    scratch.run("DELETE FROM ha_host_key").await;
 }
 
 /// Shifts a dump's times, in microseconds, so that `end` is now. The tests then do not depend on the date.
