@@ -459,7 +459,7 @@ fn every_validated_option_has_an_invalid_fixture() {
         // These types accept any single line. `src/config/tests/config/sources.rs` tests secret files.
         let is_optional_path = spec.form == Form::Path && spec.default.is_empty();
         let accepts_anything =
-            ["string", "secret", "list"].contains(&spec.takes) || is_optional_path;
+            ["string", "secret", "list", "list of paths"].contains(&spec.takes) || is_optional_path;
         if accepts_anything && spec.words.is_empty() {
             continue;
         }
