@@ -3,6 +3,7 @@
 With EVENTS_FILE, every evacuation request is recorded there on arrival, independently of what its sender claims.
 Each line `STATUS PATTERN` of /etc/api-faults/PORT makes the requests fail whose method, path and body match.
 With the status `hang`, they are listed in /var/log/hung-requests, and fail only once no such line matches any more.
+With `hold`, they wait in the same way, and are then served.
 """
 import importlib
 import io
@@ -25,10 +26,10 @@ def injected_status(faults: Path, request: str) -> str | None:
     return None
 
 
-def hang(faults: Path, request: str) -> None:
+def hang(faults: Path, request: str, status: str) -> None:
     with open("/var/log/hung-requests", "a") as file:
         print(request, file=file)
-    while injected_status(faults, request) == "hang":
+    while injected_status(faults, request) == status:
         time.sleep(0.2)
 
 
@@ -40,9 +41,9 @@ def intercepting(application: Application, faults: Path, events: list[str]) -> A
             environ["wsgi.input"] = io.BytesIO(body)
         request = f"{environ['REQUEST_METHOD']} {path} {body.decode()}"
         status = injected_status(faults, request)
-        if status == "hang":
-            hang(faults, request)
-            status = "503"
+        if status in ("hang", "hold"):
+            hang(faults, request, status)
+            status = "503" if status == "hang" else None
         if status:
             start_response(f"{status} Injected", [])
             return []
