@@ -71,7 +71,7 @@ fn find_command<'a>(text: &'a str, start: &str, names: [&str; 2]) -> Option<&'a 
 }
 
 #[test]
-fn requests_that_die_with_the_conductor_are_repeated() {
+fn guests_whose_requests_die_with_the_conductor_return_with_their_host() {
     let (lab, [web, db]) = protected_cloud(&[], GUESTS);
     // The conductor holds each request while it waits for the scheduler, which later still claims a target.
     lab.run(&["service", "pause", "ctl-1", "nova-scheduler"]);
@@ -88,8 +88,9 @@ fn requests_that_die_with_the_conductor_are_repeated() {
         "{lost:?}"
     );
 
-    assert_answers_within(&lab, &[&web, &db], killed_at, FIVE_MINUTES);
+    assert_answers_within(&lab, &[&web, &db], killed_at, FIVE_MINUTES + THREE_MINUTES);
     wait_until_back_with_closed_records(&lab);
+    assert_eq!([&web, &db].map(|id| host_of(&lab, id)), ["node-1"; 2]);
     lab.verify(&["web", "db"]);
 }
 
@@ -136,7 +137,7 @@ fn a_host_that_was_found_off_returns_although_the_database_died_during_its_evacu
 }
 
 #[test]
-fn a_request_that_waits_for_a_stalled_target_is_repeated_elsewhere() {
+fn a_guest_whose_request_waits_for_a_stalled_target_returns_with_its_host() {
     let (lab, [web]) = protected_cloud(&[], ["web:node-1:port,boot-volume"]);
     lab.set_service("node-3", "disabled");
     lab.run(&["service", "pause", "ctl-1", "nova-scheduler"]);
@@ -153,10 +154,10 @@ fn a_request_that_waits_for_a_stalled_target_is_repeated_elsewhere() {
     });
     lab.set_service("node-3", "enabled");
 
-    assert_answers_within(&lab, &[&web], stalled_at, FIVE_MINUTES);
+    assert_answers_within(&lab, &[&web], stalled_at, FIVE_MINUTES + THREE_MINUTES);
     lab.run(&["service", "resume", "node-2", "nova-compute"]);
     wait_until_back_with_closed_records(&lab);
-    assert_eq!(host_of(&lab, &web), "node-3");
+    assert_eq!(host_of(&lab, &web), "node-1");
     assert_answers_within(&lab, &[&web], clock::wall(), THREE_MINUTES);
 }
 
