@@ -37,13 +37,7 @@ fn a_failover_works_after_an_upgrade_from_the_latest_release() {
     );
     let stored = lab.sql(&history);
 
-    // An agent of 0.7 does not report the safeguards of its node's boot.
-    let wait_until_ready = || {
-        lab.wait_for_gates("node-1");
-        lab.wait_for_coverage(&web, "unverified", &[]);
-    };
-
-    // This replaces the programs on all machines, and restarts the deciders.
+    // This replaces the programs on all machines, changes the broker account's rights, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
     for controller in ["ctl-1", "ctl-2"] {
         lab.run(&["service", "restart", controller, "collector", "agent"]);
@@ -54,7 +48,8 @@ fn a_failover_works_after_an_upgrade_from_the_latest_release() {
         lab.run(&["service", "restart", node, "agent"]);
     }
     wait_for_rows(&lab, QUIET_HOSTS, "5");
-    wait_until_ready();
+    lab.wait_for_gates("node-1");
+    lab.wait_for_coverage(&web, "protected", &[]);
     assert_eq!(lab.sql(&history), stored);
     assert_eq!(lab.sql("SELECT count(*) FROM ha_incident"), "0");
 
