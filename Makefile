@@ -74,7 +74,7 @@ check-msrv: ## Check the build with the oldest supported Rust, which must be the
 test-servers: ## Run long simulations and the tests against other server versions and the latest release
 	@scripts/install-build-parts
 	@scripts/install-test-parts
-	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-4
+	@scripts/install-conda-parts mysql-8.4 mysql-9.6 rabbitmq-3.13 rabbitmq-4.2 rabbitmq-4
 	@scripts/install-newer-mariadb
 	target/openstack/venv/bin/python tests/policies/check.py target/policies
 	scripts/build-release latest
@@ -86,6 +86,10 @@ test-servers: ## Run long simulations and the tests against other server version
 	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
 	PATH='$(SERVERS)/mariadb-11/bin':"$$PATH" cargo nextest run --profile mariadb
 	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
+	for version in 3.13 4.2; do \
+		CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)'/rabbitmq-$$version \
+			cargo nextest run --profile long --test cloud returns_before_its_member; \
+	done
 
 test-hosts: release ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts

@@ -22,11 +22,47 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The ports of the APIs, for [`Lab::set_api_faults`].
 pub(crate) const NOVA: u16 = 8774;
 pub(crate) const CINDER: u16 = 8776;
+pub(crate) const NEUTRON: u16 = 9696;
+
+pub(crate) const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 pub(crate) struct Lab {
+    directory: PathBuf,
+    /// Absent if `CEILOMETER_HA_TEST_LAB` names the directory. That cloud outlives the test.
+    _cleanup: Option<Cleanup>,
+}
+
+/// Stops a cloud, and removes its directory.
+struct Cleanup {
     /// A helper process that stops the cloud when its stdin closes, even if the test is killed.
     guard: Child,
     directory: TempDir,
+}
+
+impl Cleanup {
+    fn new() -> Cleanup {
+        // The machines' unprivileged services need access to the lab directory.
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        let directory = tempfile::Builder::new()
+            .permissions(mode)
+            .tempdir_in("/tmp")
+            .unwrap();
+        let guard = Command::new("sh")
+            .args(["-c", "read -r _; \"$0\" \"$1\" down", LAB])
+            .arg(directory.path())
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        Cleanup { guard, directory }
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        drop(self.guard.stdin.take());
+        let _ = self.guard.wait();
+    }
 }
 
 /// Polls until `check` succeeds. An error from `check` describes the current state, and is shown on timeout.
@@ -82,22 +118,18 @@ impl Lab {
 
     /// Like [`Lab::up`], with the programs in this directory.
     pub(crate) fn up_with(programs: &Path, options: &[&str]) -> Lab {
-        // The machines' unprivileged services need access to the lab directory.
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        let directory = tempfile::Builder::new()
-            .permissions(mode)
-            .tempdir_in("/tmp")
-            .unwrap();
-        let mut guard = Command::new("sh");
-        guard
-            .args(["-c", "read -r _; \"$0\" \"$1\" down", LAB])
-            .arg(directory.path());
-        let guard = guard
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .unwrap();
-        let lab = Lab { guard, directory };
+        let lab = if let Some(directory) = std::env::var_os("CEILOMETER_HA_TEST_LAB") {
+            Lab {
+                directory: directory.into(),
+                _cleanup: None,
+            }
+        } else {
+            let cleanup = Cleanup::new();
+            Lab {
+                directory: cleanup.directory.path().into(),
+                _cleanup: Some(cleanup),
+            }
+        };
         lab.run(&[&["up", "--programs", programs.to_str().unwrap()], options].concat());
         lab
     }
@@ -105,7 +137,7 @@ impl Lab {
     pub(crate) fn attempt(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(LAB);
         command
-            .arg(self.directory.path())
+            .arg(&self.directory)
             .args(arguments)
             .output()
             .unwrap()
@@ -173,14 +205,12 @@ impl Lab {
 
     /// Returns the path of a file in the deployment host's `/etc/kolla`.
     pub(crate) fn kolla(&self, name: &str) -> PathBuf {
-        self.directory.path().join(format!("run/kolla/{name}"))
+        self.directory.join(format!("run/kolla/{name}"))
     }
 
     /// Returns the path of a file in a machine's `/etc`.
     pub(crate) fn etc(&self, machine: &str, name: &str) -> PathBuf {
-        self.directory
-            .path()
-            .join(format!("run/{machine}/etc/{name}"))
+        self.directory.join(format!("run/{machine}/etc/{name}"))
     }
 
     pub(crate) fn append(&self, machine: &str, name: &str, text: &str) {
@@ -190,17 +220,20 @@ impl Lab {
 
     /// Returns the path of an instance's root disk in the shared instances directory.
     pub(crate) fn shared_disk(&self, id: &str) -> PathBuf {
-        self.directory
-            .path()
-            .join(format!("run/filer:/nova/{id}/disk"))
+        self.directory.join(format!("run/filer:/nova/{id}/disk"))
     }
 
     /// Returns the complete lines of a log below `run`, which may not exist yet.
     fn read_log(&self, name: &str) -> String {
-        let path = self.directory.path().join("run").join(name);
+        let path = self.directory.join("run").join(name);
         let mut text = fs::read_to_string(path).unwrap_or_default();
         text.truncate(text.rfind('\n').unwrap_or(0));
         text
+    }
+
+    /// Returns what a service has logged, over all boots of its machine.
+    pub(crate) fn service_log(&self, machine: &str, service: &str) -> String {
+        self.read_log(&format!("{machine}/var/log/{service}.log"))
     }
 
     /// Replaces the faults of the API on this port. `serve.py` describes their format.
@@ -237,9 +270,18 @@ impl Lab {
         silences.max().unwrap()
     }
 
-    /// Adds a line to `[decider]` on both controllers.
+    /// Returns the machines with a decider.
+    fn controllers(&self) -> &'static [&'static str] {
+        if self.directory.join("run/converged").exists() {
+            &NODES
+        } else {
+            &["ctl-1", "ctl-2"]
+        }
+    }
+
+    /// Adds a line to `[decider]` on all controllers.
     pub(crate) fn configure_deciders(&self, line: &str) {
-        for controller in ["ctl-1", "ctl-2"] {
+        for controller in self.controllers() {
             self.append(
                 controller,
                 "ceilometer/ceilometer_ha.conf",
@@ -249,9 +291,9 @@ impl Lab {
         self.restart_deciders();
     }
 
-    /// Restarts both deciders, and waits until one of them answers commands.
+    /// Restarts the deciders, and waits until one of them answers commands.
     pub(crate) fn restart_deciders(&self) {
-        for controller in ["ctl-1", "ctl-2"] {
+        for controller in self.controllers() {
             self.run(&["service", "restart", controller, "decider"]);
         }
         wait_for("a leader", || {
@@ -370,7 +412,7 @@ impl Lab {
 
     /// Returns the longest time in seconds between a guest's last write on one node and its first on the next.
     pub(crate) fn pause_at_migration(&self, id: &str) -> f64 {
-        let log = fs::read_to_string(self.directory.path().join(format!("run/acks/{id}"))).unwrap();
+        let log = fs::read_to_string(self.directory.join(format!("run/acks/{id}"))).unwrap();
         let acks = log.lines().map(|line| Vec::from_iter(line.split(' ')));
         let acks = Vec::from_iter(acks.filter(|words| words.get(2) == Some(&"ack")));
         let time = |words: &[&str]| words[0].parse::<f64>().unwrap();
@@ -402,7 +444,5 @@ impl Drop for Lab {
                 eprintln!("--- {line}\n{}", String::from_utf8_lossy(&output.stdout));
             }
         }
-        drop(self.guard.stdin.take());
-        let _ = self.guard.wait();
     }
 }

@@ -120,15 +120,9 @@ impl Cloud for Real {
             .run(&["service", "pause", "ctl-1", "nova-scheduler"]);
         self.evacuate(target);
         wait_for("nova-conductor to ask the scheduler", || {
-            let rabbitmqctl = "/usr/lib/rabbitmq/bin/rabbitmqctl";
-            let queues = self.lab.run(&[
-                "on",
-                "ctl-1",
-                rabbitmqctl,
-                "list_queues",
-                "name",
-                "messages",
-            ]);
+            let queues = self
+                .lab
+                .run(&["rabbitmqctl", "list_queues", "name", "messages"]);
             if queues.lines().any(|line| line == "scheduler\t1") {
                 Ok(())
             } else {

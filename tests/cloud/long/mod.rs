@@ -2,6 +2,7 @@
 
 mod access;
 mod allocations;
+mod broker_members;
 mod busy_volumes;
 mod contract;
 mod contract_steps;
@@ -25,6 +26,8 @@ mod ovn;
 mod power;
 mod queued;
 mod replaced_monitors;
+mod requests;
+mod resizes;
 mod rights;
 mod runbooks;
 mod second_failures;

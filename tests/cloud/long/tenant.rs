@@ -9,11 +9,11 @@ use crate::lab::{Lab, items, wait_for, wait_within};
 
 /// What the playbook deploys, except that the two waits after a failover are shorter. The probation still outlasts
 /// the start of nova-compute.
-const SETTINGS: &str = "startup_period = 30\n\
-                        return_fenced_after = 30\nrecovery_probation = 60";
+pub(super) const SETTINGS: &str = "startup_period = 30\n\
+                                   return_fenced_after = 30\nrecovery_probation = 60";
 
-/// Timeout for a host's return, which may include a stall.
-const RETURN_LIMIT: Duration = Duration::from_secs(900);
+/// Timeout for a host's return, which may include a wait for a purge and a stall.
+pub(super) const RETURN_LIMIT: Duration = Duration::from_secs(900);
 
 pub(super) const THREE_MINUTES: Duration = Duration::from_secs(180);
 pub(super) const FIVE_MINUTES: Duration = Duration::from_secs(300);
@@ -90,20 +90,26 @@ pub(super) fn assert_answers_within(lab: &Lab, ids: &[&str], since: Duration, li
     }
 }
 
-/// Waits until the incident is `recovered`, and checks that node-1 is in service.
+pub(super) fn print_incident(lab: &Lab) {
+    let journal = lab.run(&["on", "ctl-1", "compute-ha", "incidents", "1"]);
+    print!("{journal}");
+}
+
+/// Waits until the incident is `recovered`, and checks that its host is in service.
 #[track_caller]
 pub(super) fn wait_until_back(lab: &Lab) {
-    wait_within(RETURN_LIMIT, "the incident to close", || {
+    let incident = wait_within(RETURN_LIMIT, "the incident to close", || {
         let incident = lab.query("incidents 1")["incident"].take();
         if incident["state"] == "recovered" {
-            Ok(())
+            Ok(incident)
         } else {
             Err(incident.to_string())
         }
     });
-    wait_for("node-1 to be in service", || {
-        let service =
-            lab.api("GET compute /os-services?host=node-1", &Json::Null)["services"][0].take();
+    let host = incident["host"].as_str().unwrap();
+    wait_for("the host to be in service", || {
+        let path = format!("GET compute /os-services?host={host}");
+        let service = lab.api(&path, &Json::Null)["services"][0].take();
         if service["state"] == "up" && service["status"] == "enabled" {
             Ok(())
         } else {
@@ -116,10 +122,7 @@ pub(super) fn wait_until_back(lab: &Lab) {
 #[track_caller]
 pub(super) fn wait_until_back_with_closed_records(lab: &Lab) {
     wait_until_back(lab);
-    print!(
-        "{}",
-        lab.run(&["on", "ctl-1", "compute-ha", "incidents", "1"])
-    );
+    print_incident(lab);
     assert_eq!(count_awaiting_cleanup(lab), 0, "{:#?}", evacuations(lab));
 }
 
