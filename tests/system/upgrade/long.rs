@@ -78,7 +78,8 @@ fn upgrade_to_this_build(scratch: &Scratch) {
     let new_agent = new.agent(&first, "");
     wait_for_more_readings(&first);
 
-    let _new_collector = new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
+    let _new_collector =
+        new.collector(&second, &format!("{lines}\n[DEFAULT]\nhost = controller-2"));
     let old_agent = old.agent(&second, "[DEFAULT]\nhost = node-2\n");
     wait_for_more_readings(&second);
 
