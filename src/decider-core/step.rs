@@ -321,6 +321,10 @@ fn journal_unsuccessful(
     finished: &Finished<&Outcome>,
     report: &mut Report,
 ) {
+    // Purges are repeated, so the host's turn journals only the first of several failures.
+    if matches!(request.action, Action::PurgeQueues { .. }) {
+        return;
+    }
     let (kind, message) = match &finished.result {
         Err(failure)
             if request.action.is_effect() && !has_disabled_despite_failure(state, request) =>

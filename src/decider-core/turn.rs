@@ -309,7 +309,7 @@ impl Turn<'_> {
     }
 
     /// Journals and sends an effect, unless it is pending, effects are not allowed, or it is a fence that would exceed
-    /// the hourly limit. Returns whether the effect was sent. Every effect passes through here.
+    /// the hourly limit. Returns whether the effect was sent. Every effect is first sent through here.
     pub(super) fn send_effect(&mut self, action: Action, description: impl Into<String>) -> bool {
         if !self.may_act() || self.is_pending(&action) {
             return false;
@@ -326,6 +326,17 @@ impl Turn<'_> {
             }
         }
         self.journal(EventKind::Action, description);
+        self.memory.attempts.begin(&action);
+        self.send(action);
+        true
+    }
+
+    /// Sends an effect again that is repeated for as long as a fence lasts, and that this leader has journalled for that
+    /// fence. Another entry would say nothing new. Returns whether the effect was sent.
+    pub(super) fn repeat_effect(&mut self, action: Action) -> bool {
+        if !self.may_act() || self.is_pending(&action) {
+            return false;
+        }
         self.memory.attempts.begin(&action);
         self.send(action);
         true

@@ -12,7 +12,7 @@ use crate::world::World;
 use crate::world::machine::LEVELS;
 
 /// The words that can follow a host's name in a fact.
-const HOST_FACTS: &str = "power_off power_on blocklist unblocklist evict_ceph_clients delete_queues disable enable force_down \
+const HOST_FACTS: &str = "power_off power_on blocklist unblocklist evict_ceph_clients purge_queues disable enable force_down \
     clear_forced_down set_maintenance end_maintenance check_devices check_rights await_kdump row verdict gate witness \
     lacks-facts opened phase fenced needs closed event";
 

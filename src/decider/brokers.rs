@@ -1,6 +1,6 @@
-//! Finds and deletes the compute hosts' RPC queues on Nova's message brokers, of which each cell has one.
+//! Finds and purges the compute hosts' RPC queues on Nova's message brokers, of which each cell has one.
 //!
-//! The account needs only the right to configure those queues. It can then neither read nor send a message.
+//! The account needs only the right to read those queues. It can then neither delete one nor send a message.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,9 @@ const TOPIC: &str = "compute";
 /// Its second topic since Nova 2026.1, which carries live migrations and the later steps of resizes.
 const ALTERNATIVE_TOPIC: &str = "compute-alt";
 
+/// Stands for a host in the test of the account's rights. No host has a name with a space, so there is no such queue.
+const NO_HOST: &str = "no such host";
+
 /// Maximum length of a queue's name in AMQP.
 const QUEUE_NAME_BYTES_MAX: usize = 255;
 
@@ -29,7 +32,7 @@ const QUEUE_NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, Default)]
 pub struct Brokers {
     by_id: BTreeMap<String, Broker>,
-    /// The timeout for one search or deletion.
+    /// The timeout for one search or purge.
     timeout: Duration,
 }
 
@@ -43,6 +46,12 @@ pub struct FileError {
 
 /// The number of consumers of each host's queue that a broker has.
 type Consumers<'a> = BTreeMap<&'a String, u32>;
+
+/// Why a broker has not answered as it should.
+struct Problem {
+    message: String,
+    lacks_right: bool,
+}
 
 impl Brokers {
     /// Reads one URL from each line that is neither blank nor a comment. It contacts no server.
@@ -91,37 +100,39 @@ impl Brokers {
             .collect()
     }
 
-    /// Deletes both queues of a host, and succeeds only once the broker has confirmed that.
-    pub async fn delete_queues(&self, broker: &str, nova_host: &str) -> Result<(), Failure> {
+    /// Purges both queues of a host, and succeeds only once the broker has confirmed that.
+    pub async fn purge_queues(&self, broker: &str, nova_host: &str) -> Result<(), Failure> {
         let Some(broker) = self.by_id.get(broker) else {
             return Err(Failure {
                 kind: FailureKind::NotSent,
                 message: format!("the broker {broker} is no longer configured"),
             });
         };
-        let deletion = async {
+        let purge = async {
             let link = connect(broker).await?;
-            for topic in [TOPIC, ALTERNATIVE_TOPIC] {
-                if let Some(queue) = queue_name(topic, nova_host) {
-                    link.delete_queue(&queue).await?;
-                }
-            }
+            purge_both_queues(&link, nova_host).await?;
             link.close().await;
             Ok(())
         };
-        self.in_time(deletion).await.map_err(|message| Failure {
+        self.in_time(purge).await.map_err(|problem| Failure {
             kind: FailureKind::Unknown,
-            message,
+            message: problem.message,
         })
     }
 
     async fn in_time<T>(
         &self,
         work: impl Future<Output = Result<T, BrokerError>>,
-    ) -> Result<T, String> {
+    ) -> Result<T, Problem> {
         match timeout(self.timeout, work).await {
-            Ok(result) => result.map_err(|error| Chain(&error).to_string()),
-            Err(_) => Err("RabbitMQ did not answer in time".to_owned()),
+            Ok(result) => result.map_err(|error| Problem {
+                message: Chain(&error).to_string(),
+                lacks_right: error.is_access_refused(),
+            }),
+            Err(_) => Err(Problem {
+                message: "RabbitMQ did not answer in time".to_owned(),
+                lacks_right: false,
+            }),
         }
     }
 }
@@ -149,11 +160,22 @@ async fn connect(broker: &Broker) -> Result<Link, BrokerError> {
     broker.connect().await
 }
 
+async fn purge_both_queues(link: &Link, nova_host: &str) -> Result<(), BrokerError> {
+    for topic in [TOPIC, ALTERNATIVE_TOPIC] {
+        if let Some(queue) = queue_name(topic, nova_host) {
+            link.purge(&queue).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless the account may purge. RabbitMQ checks that right before it looks for the queue.
 async fn count_consumers<'a>(
     broker: &Broker,
     hosts: &'a BTreeMap<String, String>,
 ) -> Result<Consumers<'a>, BrokerError> {
     let link = connect(broker).await?;
+    purge_both_queues(&link, NO_HOST).await?;
     let mut consumers = Consumers::new();
     for (name, nova_host) in hosts {
         if let Some(queue) = queue_name(TOPIC, nova_host)
@@ -169,7 +191,7 @@ async fn count_consumers<'a>(
 /// Combines the brokers' answers about one host. A queue without a consumer may be left over from an earlier cell.
 fn judge_search(
     name: &String,
-    results: &[(&String, Result<Consumers<'_>, String>)],
+    results: &[(&String, Result<Consumers<'_>, Problem>)],
 ) -> QueueSearch {
     let mut search = QueueSearch::Missing;
     for (id, result) in results {
@@ -179,8 +201,17 @@ fn judge_search(
                 search = QueueSearch::Failed(format!("its queue on {id} has no consumer"));
             }
             Ok(Some(_)) => return QueueSearch::Found((*id).clone()),
-            Err(why) => search = QueueSearch::Failed(why.clone()),
+            Err(problem) if problem.lacks_right => {
+                search = QueueSearch::Denied(describe_missing_right(id, &problem.message));
+            }
+            Err(problem) => search = QueueSearch::Failed(problem.message.clone()),
         }
     }
     search
+}
+
+fn describe_missing_right(broker: &str, refusal: &str) -> String {
+    format!(
+        r"the account on {broker} lacks a right; run the playbook, or `rabbitmqctl set_permissions --vhost VHOST USER '^$' '^$' '^compute(-alt)?\.'` ({refusal})"
+    )
 }

@@ -7,7 +7,7 @@
 //! | `evidence` | reads the facts about hosts and guests from the database |
 //! | `journal` | stores the lease, incidents, journal entries and operator commands |
 //! | `nova` | calls Nova and the other OpenStack services, and probes the credential's rights |
-//! | `brokers` | finds and deletes the hosts' queues on Nova's message brokers |
+//! | `brokers` | finds and purges the hosts' queues on Nova's message brokers |
 //! | `notify` | sends mail and webhook notifications |
 //! | `daemon` | `compute-ha decide`: holds the lease, runs the loop and executes the actions |
 #![forbid(unsafe_code)]

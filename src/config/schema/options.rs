@@ -535,7 +535,7 @@ options! {
         /// Each host's fence devices; empty for none. The default file need not exist.
         fence_devices_file: Option<PathBuf> = "decider/fence_devices.yaml";
         /// File with the URL of Nova's RPC broker, one line for each cell, which other users must not be able to read. A
-        /// fence deletes the host's queues there. The default file need not exist.
+        /// fenced host's queues are purged there. The default file need not exist.
         nova_transport_url_file: Option<PathBuf> = "decider/nova_transport_url";
         /// While this file exists, or its directory cannot be searched, this decider changes nothing.
         stop_file: PathBuf = "decider/stop";

@@ -306,6 +306,7 @@ fn conclude(state: &mut State, facts: &Facts, name: &str, survey: &Survey, timer
     watched.traced.extend(findings.unexplained);
     watched.accepted.retain(|id| findings.down.contains_key(id));
     watched.down = findings.down;
+    watched.stopped_by_resize = findings.stopped_by_resize;
     watched.has_nova_failed = false;
     watched.inspected_at = Some(timer.now);
     follow_departures(state, departures, timer);

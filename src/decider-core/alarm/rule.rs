@@ -6,9 +6,10 @@ use ha_model::{UtcTime, is_same_host};
 
 use crate::memory::storage_loss::has_lost_storage;
 use crate::memory::watch::{DownGuest, Trouble};
+use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::{
-    Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX, Migration, Server,
-    Service, Storage, Survey, Timer,
+    CRASH_AGE_MAX, Crash, Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX,
+    Migration, Server, Service, Storage, Survey, Timer, between,
 };
 
 /// What has been read about one host.
@@ -34,6 +35,8 @@ pub(super) struct Findings {
     pub(super) down: BTreeMap<String, DownGuest>,
     /// The instances that are down unless their action history shows that their owner has stopped or deleted them.
     pub(super) unexplained: BTreeSet<String>,
+    /// The guests that a failed resize has stopped. They are restarted like crashed ones.
+    pub(super) stopped_by_resize: Vec<Crash>,
     /// Whether Nova is working on an instance whose guest does not run.
     pub(super) is_unsettled: bool,
 }
@@ -124,8 +127,43 @@ impl Evidence<'_> {
         } else {
             trouble
         };
+        if trouble == Trouble::Gone
+            && let Some(guest) = guest
+            && self.was_stopped_by_failed_resize(server, guest)
+        {
+            findings.stopped_by_resize.push(Crash {
+                instance: id.clone(),
+                host: self.name.to_owned(),
+                at: guest.since,
+            });
+        }
         let down = self.describe(id, &server.name, trouble);
         findings.down.insert(id.clone(), down);
+    }
+
+    /// Whether the guest has run here until its latest move began, and that was a resize which has failed before it
+    /// gave the instance to another host.
+    fn was_stopped_by_failed_resize(&self, server: &Server, guest: &Guest) -> bool {
+        let inventories = self.survey.nova.iter();
+        let latest = inventories
+            .flat_map(|inventory| &inventory.migrations)
+            .filter(|migration| migration.instance == server.id)
+            .max_by_key(|migration| migration.id);
+        let Some(resize) = latest.filter(|migration| migration.is_resize()) else {
+            return false;
+        };
+        let (Some(began_at), Some(failed_at), Some(ran_until)) =
+            (resize.created_at, resize.updated_at, guest.ran_until)
+        else {
+            return false;
+        };
+        let has_stopped_meanwhile = between(ran_until, began_at) <= CLOCK_SKEW_MAX
+            && between(failed_at, ran_until) <= CLOCK_SKEW_MAX;
+        let has_failed_here = resize.has_failed() && resize.source == server.host;
+        has_failed_here
+            && has_stopped_meanwhile
+            && server.is_idle_in_error()
+            && self.timer.is_within(failed_at, CRASH_AGE_MAX)
     }
 
     /// What the agent's last report and the host's evidence show to be wrong with a guest.

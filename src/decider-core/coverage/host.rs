@@ -255,7 +255,7 @@ fn missing_level_finding(case: &Case) -> Option<Finding> {
     None
 }
 
-/// Returns a finding if the host's fence may be unable to delete its queues.
+/// Returns a finding if the host's fence may be unable to purge its queues.
 fn broker_finding(case: &Case) -> Option<Finding> {
     let cause = if case.decider.brokers.is_empty() {
         "no broker is configured"
@@ -267,7 +267,7 @@ fn broker_finding(case: &Case) -> Option<Finding> {
         return None;
     };
     Some(Reason::BrokerUnverified.because(format!(
-        "a fence may not delete the host's queue, and a request in it would keep the host off: {cause}"
+        "the decider may be unable to purge the host's queue, and a request in it would then keep the host off: {cause}"
     )))
 }
 

@@ -313,6 +313,22 @@ fn general_findings(
         let message = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
         findings.push(Reason::Ironic.because(message));
     }
+    findings.extend(broker_finding(input));
     findings.extend(settings::findings(input));
     findings
+}
+
+/// Returns a finding if the decider has an account on a broker, and that does not work for some host.
+fn broker_finding(input: &Input) -> Option<Finding> {
+    if input.facts.decider.brokers.is_empty() {
+        return None;
+    }
+    let (host, problem) = input.state.stored.hosts.iter().find_map(|(host, record)| {
+        let is_unverified = record.broker.is_none() && input.facts.hosts.contains_key(host);
+        let problem = record.broker_problem.as_ref()?;
+        is_unverified.then_some((host, problem))
+    })?;
+    Some(Reason::BrokerUnverified.because(format!(
+        "the decider cannot purge the queue of {host}, so its broker account counts as none: {problem}"
+    )))
 }

@@ -135,8 +135,8 @@ pub enum Action {
     /// Blocklists the individual clients that are connected from these addresses now, on every Ceph cluster. Later
     /// clients and Ceph's daemons are not affected.
     EvictCephClients { addresses: BTreeSet<IpAddr> },
-    /// Deletes a host's RPC queues with the requests in them. Only the start of its nova-compute creates them again.
-    DeleteQueues { broker: String, nova_host: String },
+    /// Removes the requests from a host's RPC queues, except those that the broker holds for a consumer.
+    PurgeQueues { broker: String, nova_host: String },
     /// Disables the Nova service with this ID.
     Disable { service: String, reason: String },
     /// Undoes [`Action::Disable`].

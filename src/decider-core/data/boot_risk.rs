@@ -26,9 +26,11 @@ codes! {
         StartsOnBoot = "starts_on_boot",
         /// nova-compute would delete what may be the only original of a disk.
         ReplacedDisk = "replaced_disk",
-        /// The host's queue may hold a request for an instance that has left.
+        /// The host's queue may hold a request for an instance that has left, and an operator must purge it.
         QueuedRequest = "queued_request",
-        /// Nova or the broker has yet to show that it holds none.
+        /// Such a request waits for a purge that is late enough to remove it.
+        HeldRequest = "held_request",
+        /// Nova has yet to show whether there is such a request.
         UnknownQueue = "unknown_queue",
         /// A guest can only be evacuated, which the host's return would prevent.
         MovedConnections = "moved_connections",
@@ -40,14 +42,20 @@ impl RiskKind {
     pub(crate) fn is_second_writer(self) -> bool {
         matches!(
             self,
-            RiskKind::Copy | RiskKind::StartsOnBoot | RiskKind::QueuedRequest
+            RiskKind::Copy
+                | RiskKind::StartsOnBoot
+                | RiskKind::QueuedRequest
+                | RiskKind::HeldRequest
         )
     }
 
-    /// Whether `recover` is refused. It waits for an unknown queue instead, and an operator may choose to repair a
-    /// guest's connections by hand.
+    /// Whether `recover` is refused. It waits for a purge or an unknown queue instead, and an operator may choose to
+    /// repair a guest's connections by hand.
     pub(crate) fn refuses_recover(self) -> bool {
-        !matches!(self, RiskKind::UnknownQueue | RiskKind::MovedConnections)
+        !matches!(
+            self,
+            RiskKind::HeldRequest | RiskKind::UnknownQueue | RiskKind::MovedConnections
+        )
     }
 
     /// Whether the risk is part of an ordinary evacuation, and ends with it.
@@ -57,6 +65,7 @@ impl RiskKind {
             RiskKind::Evacuation
                 | RiskKind::PossibleCopy
                 | RiskKind::ReplacedDisk
+                | RiskKind::HeldRequest
                 | RiskKind::UnknownQueue
         )
     }

@@ -41,7 +41,7 @@ pub enum Order {
         /// Proceed even if disks were replaced or could not be compared. The host then deletes the original disks.
         #[serde(default)]
         accepts_disks: bool,
-        /// States that the host's message queue was deleted after its instances had left.
+        /// States that the host's message queue was purged after its instances had left.
         #[serde(default)]
         is_queue_purged: bool,
     },

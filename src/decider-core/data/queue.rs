@@ -21,7 +21,7 @@ pub enum Queued {
     /// The instance's action history has not been read. Release 0.7 stored a queued stop as `idle_stop`.
     #[serde(alias = "idle_stop")]
     Unknown,
-    /// The history shows no request, or the deletion of the queue makes it irrelevant.
+    /// The history shows no request, or a purge has removed it.
     Nothing,
     /// A request, with its name in the action history.
     Request(String),
@@ -35,6 +35,8 @@ pub enum QueueSearch {
     Found(String),
     /// Every broker has answered, and none has the queue.
     Missing,
+    /// Why the account cannot be used, although its broker answers.
+    Denied(String),
     /// Why the search is inconclusive.
     Failed(String),
 }

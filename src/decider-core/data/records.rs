@@ -386,12 +386,6 @@ pub struct Incident {
     /// The earlier of the failure and its Nova service's last report. A later request may still be in the host's queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_at: Option<UtcTime>,
-    /// Since when a deletion of the host's queues is outstanding. One that was sent earlier does not count.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub queues_due_at: Option<UtcTime>,
-    /// Whether the broker or an operator has confirmed such a deletion since the first fence.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub are_queues_deleted: bool,
     /// When the host was found off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_off_at: Option<UtcTime>,

@@ -80,6 +80,12 @@ pub(crate) fn between(start: UtcTime, end: UtcTime) -> Duration {
     Duration::from_micros(u64::try_from(micros).unwrap_or(0))
 }
 
+/// The time at which `period` has passed since `start`.
+pub(crate) fn after(start: UtcTime, period: Duration) -> UtcTime {
+    let micros = i64::try_from(period.as_micros()).unwrap_or(i64::MAX);
+    UtcTime::from_unix_micros(start.unix_micros().saturating_add(micros))
+}
+
 pub(crate) const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }

@@ -3,6 +3,8 @@
 //! Two writers follow from a mistake in one of them, so no other module assigns them. They stay public for the programs
 //! that show an incident, and the test `only_transitions_assign_the_safety_fields` enforces the rule.
 
+use std::collections::BTreeMap;
+
 use ha_model::UtcTime;
 
 use super::boot_risk::{BootRisk, RiskKind};
@@ -94,8 +96,6 @@ impl Incident {
         self.open_records = 0;
         self.is_cycling = false;
         self.boot_risks = None;
-        self.queues_due_at = None;
-        self.are_queues_deleted = false;
     }
 
     /// Moves the times that lie in the future, after the clock was set back, to `now`.
@@ -103,7 +103,6 @@ impl Incident {
         let times = [
             self.found_off_at.as_mut(),
             self.fenced_at.as_mut(),
-            self.queues_due_at.as_mut(),
             self.fence.as_mut().map(|fence| &mut fence.at),
         ];
         for time in times.into_iter().flatten() {
@@ -156,24 +155,19 @@ impl Incident {
         self.boot_risks = None;
     }
 
-    pub(crate) fn require_queue_deletion(&mut self, now: UtcTime) {
-        self.queues_due_at = Some(now);
-    }
-
-    pub(crate) fn cancel_queue_deletion(&mut self) {
-        self.queues_due_at = None;
-    }
-
     /// Records that the queues hold no request for the instances that have left so far.
     pub(crate) fn clear_queue(&mut self) {
-        self.queues_due_at = None;
         for departure in self.departures.values_mut() {
             departure.queued = Queued::Nothing;
         }
     }
 
-    pub(crate) fn note_queues_deleted(&mut self) {
-        self.are_queues_deleted = true;
-        self.clear_queue();
+    /// Records the same for these instances only, unless one has left again since the evacuation with the given ID.
+    pub(crate) fn on_requests_purged(&mut self, purged: &BTreeMap<String, u64>) {
+        for (id, departure) in &mut self.departures {
+            if purged.get(id) == Some(&departure.migration) {
+                departure.queued = Queued::Nothing;
+            }
+        }
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ha_model::{UnknownReason, UtcTime};
 
-use super::{ceph_clients, queues};
+use super::ceph_clients;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
 use crate::ledger;
@@ -400,7 +400,6 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     }
     let shows_power = turn.case.host.responds() || turn.case.power == Some(Power::On);
     turn.memory.observed.on_fence_confirmed(now, shows_power);
-    queues::require_deletion(turn, incident);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")

@@ -311,8 +311,12 @@ fn allows_no_evacuation(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     let Some(host_instances) = turn.host_instances() else {
         return false;
     };
+    let arriving = host_instances
+        .residents()
+        .filter_map(|server| host_instances.guest_before_resize(&server.id));
     let covers_no_guest = host_instances
         .own_guests()
+        .chain(arriving)
         .all(|guest| unfenced_disk(Some(guest), cluster.identity()).is_some());
     covers_no_guest && host_instances.incoming_migrations().next().is_none()
 }
@@ -498,7 +502,9 @@ pub(crate) fn reason_to_withhold(
     id: &str,
 ) -> Option<String> {
     let server = host_instances.server(id);
-    let guest = host_instances.own_guest(id);
+    let guest = host_instances
+        .own_guest(id)
+        .or_else(|| host_instances.guest_before_resize(id));
     let why = unfenced_instance(server, guest, blocklist.identity())?;
     Some(format!("not released by the storage fence: {why}"))
 }

@@ -273,7 +273,12 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
         // Nova lists no such instance, and so no volumes that could prevent a start.
         return true;
     };
-    if !server.has_connections() || !host_instances.has_touched_another_host(server) {
+    // The request that waits in the host's queue connects the ports and volumes itself.
+    let awaits_resize = server.task() == "resize_migrated";
+    if awaits_resize
+        || !server.has_connections()
+        || !host_instances.has_touched_another_host(server)
+    {
         return true;
     }
     let Some(connections) = latest_connections(turn, id) else {

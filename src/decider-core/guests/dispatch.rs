@@ -17,13 +17,13 @@ use super::connections::Preparation;
 use super::instances::LOST_AFTER;
 use super::lost::Repeat;
 use super::placement::{Destination, Room};
-use super::{budget, connections, guard, lost, placement};
+use super::{budget, connections, guard, lost, placement, resizes};
 use crate::fence::{fencing, storage_fence};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
-    Timer, between, seconds,
+    Action, EventKind, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Phase,
+    Server, Timer, between, seconds,
 };
 
 /// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
@@ -178,6 +178,16 @@ fn evacuate(
     if !is_sent {
         return;
     }
+    if let Some(resize) = host_instances.unfinished_resize(server)
+        && let Some(source) = &resize.source
+    {
+        let message = format!(
+            "the resize of {} is lost; Nova keeps migration {} open, with its allocation and a stopped domain on {source}",
+            server.label(),
+            resize.id
+        );
+        turn.journal(EventKind::Instance, message);
+    }
     connections::forget(turn, server);
     // A drill's evacuation does not count towards `REPEATS_MAX`.
     if incident.drill.is_none() {
@@ -212,6 +222,10 @@ fn poll_for_hold(
     {
         return Some((Hold::Withheld, why));
     }
+    let should_run = incident.goal(id) == Some(Goal::Start);
+    if should_run {
+        resizes::confirm(turn, server, host_instances);
+    }
     if let Some(why) = guard::objection_after_fence(turn, incident, server, host_instances) {
         return Some((Hold::Busy, why));
     }
@@ -226,7 +240,6 @@ fn poll_for_hold(
         return Some((Hold::NoTarget, "no other host is healthy".to_owned()));
     }
 
-    let should_run = incident.goal(id) == Some(Goal::Start);
     if !should_run && let Some(why) = poll_for_lack_of_room(turn, incident, server, host_instances)
     {
         return Some((Hold::Busy, why.to_owned()));
@@ -293,9 +306,6 @@ fn find_delay(
     // The guest must be unable to write on its old host, and the request must be unable to damage the instance.
     if !is_fence_recently_confirmed {
         return Some("the fence has not been confirmed again");
-    }
-    if incident.awaits_queue_deletion(timer) {
-        return Some("the host's queues are being deleted");
     }
     if !turn.are_rights_recent() || !host_instances.are_rights_tested(server) {
         return Some("the decider's rights have not been tested");

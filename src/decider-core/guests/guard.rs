@@ -8,6 +8,7 @@
 
 use ha_model::{UtcTime, is_same_host};
 
+use crate::data::timer::after;
 use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -84,8 +85,7 @@ pub(crate) fn objection_to_boot(
 
 /// Returns the latest time by the database's clock for which a timestamp of Nova may stand.
 fn latest_by_our_clock(at: UtcTime) -> UtcTime {
-    let skew = i64::try_from(CLOCK_SKEW_MAX.as_micros()).unwrap_or(i64::MAX);
-    UtcTime::from_unix_micros(at.unix_micros().saturating_add(skew))
+    after(at, CLOCK_SKEW_MAX)
 }
 
 /// Describes the destination of a failed move that has not listed its guests since `down_since`, and may run some.
@@ -122,8 +122,11 @@ fn is_source_ruled_out(turn: &Turn<'_>, migration: &Migration, is_blocklisted: b
     }
     // A host that is only blocklisted in Ceph may be alive, and may still complete a migration. The exception is a live
     // migration that is already `running`: the destination has an incoming guest from that point on, so a list without
-    // that guest shows that it was dropped.
-    migration.is_live() && migration.status == "running" && !turn.case.host.responds()
+    // that guest shows that it was dropped. The same goes for a resize that has reached this host, since the blocklist
+    // keeps it from starting the guest.
+    let is_running_live = migration.is_live() && migration.status == "running";
+    let has_reached_host = migration.is_resize() && migration.status == "post-migrating";
+    (is_running_live || has_reached_host) && !turn.case.host.responds()
 }
 
 /// Returns a report of the guest as active on a host other than the one on which Nova has the instance.

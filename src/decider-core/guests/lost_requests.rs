@@ -1,7 +1,7 @@
-//! Undoes what Nova's API has recorded for requests that were deleted with a fenced host's queue.
+//! Undoes what Nova's API has recorded for requests that were purged from a fenced host's queue.
 //!
-//! A starting nova-compute finishes or clears the tasks of a start, stop, delete, snapshot or move. Any other task would
-//! stay for ever and block its instance, and a volume would stay `detaching`.
+//! A starting nova-compute finishes or clears the tasks of a start, stop, delete, snapshot or outgoing move. Any other
+//! task would stay for ever and block its instance, and a volume would stay `detaching`.
 
 use std::time::Duration;
 
@@ -17,11 +17,13 @@ const ATTEMPTS_MAX: u32 = 3;
 const PICKUP_TIME_MAX: Duration = seconds(30);
 
 /// Rolls back the detaches of the host's instances. Nova accepts none while the service is forced down, so each that
-/// remains after the deletion of the queues is lost.
+/// remains is queued or lost. A queued one keeps the host off if its instance leaves, and otherwise still works. Without
+/// a broker account, the detach is left to the returning host, which then needs no operator.
 pub(crate) fn roll_back_detaches(turn: &mut Turn<'_>, incident: &Incident) {
     let is_out_of_service =
         incident.phase == Phase::Fenced || turn.services.is_forced_down(&turn.case.name);
-    if !incident.are_queues_deleted || !is_out_of_service || incident.phase == Phase::Releasing {
+    let is_purging = incident.fence.is_some() && turn.case.verified_broker().is_some();
+    if !is_purging || !is_out_of_service || incident.phase == Phase::Releasing {
         return;
     }
     let residents = turn
@@ -54,7 +56,7 @@ pub(crate) fn clear_tasks(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         let is_history_read = server.is_stopped_by_user.is_some();
         is_over &= match server.last_request {
             Some(request) if request.step_at.is_some_and(|at| at > fenced_at) => true,
-            Some(request) => clear_task(turn, server, request),
+            Some(request) => clear_task(turn, incident, server, request),
             None => is_history_read,
         };
     }
@@ -63,14 +65,20 @@ pub(crate) fn clear_tasks(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 
 /// Whether the instance has a task that nothing else accounts for.
 fn may_have_lost_task(server: &Server, host_instances: HostInstances<'_>) -> bool {
-    let is_moving = host_instances.open_migrations(server).next().is_some();
+    let is_moving = host_instances.open_migrations(server).next().is_some()
+        && host_instances.unfinished_resize(server).is_none();
     let is_left_to_nova = is_moving || server.is_deleting() || server.vm_state == "building";
     server.task_state.is_some() && !is_left_to_nova && !server.has_stale_task()
 }
 
 /// Clears a task once nova-compute has been running for a while without taking its request. Returns whether the
 /// attempts are used up.
-fn clear_task(turn: &mut Turn<'_>, server: &Server, request: LastRequest) -> bool {
+fn clear_task(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    request: LastRequest,
+) -> bool {
     let action = Action::ClearTask {
         instance: server.id.clone(),
         request,
@@ -89,7 +97,10 @@ fn clear_task(turn: &mut Turn<'_>, server: &Server, request: LastRequest) -> boo
         .service()
         .and_then(|service| service.updated_at)
         .is_some_and(|reported_at| between(request.made_at, reported_at) > PICKUP_TIME_MAX);
-    if has_reported && has_waited {
+    // A resize's request was probably not purged, and is long older than the host's return.
+    let may_yet_resize = server.is_handed_over_by_resize()
+        && turn.timer.is_within(incident.phase_since, PICKUP_TIME_MAX);
+    if has_reported && has_waited && !may_yet_resize {
         let what = format!(
             "clearing the task {} of {}, whose request was lost",
             server.task(),

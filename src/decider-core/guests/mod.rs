@@ -21,4 +21,5 @@ pub(super) mod placement;
 mod progress;
 pub(super) mod reconciler;
 pub(super) mod reserves;
+mod resizes;
 mod starting;

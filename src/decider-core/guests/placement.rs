@@ -45,14 +45,18 @@ pub(crate) enum Room {
 
 /// Returns for how long a target has been unable to run the instance, or None if nothing shows that it is unable.
 ///
-/// A target is unfit if it has lost storage that the instance uses, or if it has just fallen silent.
+/// A target is unfit if it has lost storage that the instance uses, has just fallen silent, or has the instance's
+/// domain from before a resize.
 fn time_unfit(
     turn: &Turn<'_>,
     target: &Target,
     id: &str,
     host_instances: HostInstances<'_>,
 ) -> Option<Duration> {
-    // Nothing is known against a target without an agent.
+    if host_instances.has_domain_from_before_resize(&target.host, id) {
+        return Some(Duration::MAX);
+    }
+    // Nothing else is known against a target without an agent.
     let host = turn.facts.hosts.get(&target.agent)?;
     if let Storage::Lost { since, .. } = host.storage {
         return has_lost_disk_of(host, id, host_instances).then(|| turn.timer.age(since));

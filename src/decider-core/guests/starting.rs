@@ -13,7 +13,7 @@ use ha_model::UtcTime;
 
 use super::connections::Check;
 use super::progress::Progress;
-use super::{connections, guard};
+use super::{connections, guard, resizes};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::NOVA_AGE_MAX;
 use crate::turn::Turn;
@@ -58,6 +58,10 @@ pub(super) fn start(
     if server.has_stale_task() {
         return clear_stale_task(turn, server, host_instances, entry, &guest);
     }
+    // If the guest itself has crashed after its resize, its owner may want to revert that.
+    if !entry.is_crash && !turn.case.host.is_in_maintenance() {
+        resizes::confirm(turn, server, host_instances);
+    }
     if let Some(why) = guard::objection(turn, incident, server, host_instances, guest.since) {
         return Progress::Blocked(why);
     }
@@ -86,6 +90,9 @@ pub(super) fn start(
     }
     match connections::prepare_start(turn, server, host_instances, entry.is_approved) {
         Check::Pending => return Progress::Checking,
+        Check::Disconnected(why) if host_instances.unfinished_resize(server).is_some() => {
+            return Progress::Disconnected(format!("its resize was lost, and {why}"));
+        }
         Check::Disconnected(why) => return Progress::Disconnected(why),
         Check::Connected | Check::Unchecked(_) => {}
     }
@@ -197,21 +204,22 @@ fn host_objection(
     let guest = host_instances.guest_on_nova_host(server);
     let host = turn.facts.hosts.get(agent);
     let can_run_guest = host.is_some_and(|host| host.is_alive() && !host.lacks_storage_of(guest));
-    let may_lack_queue = is_here && incident.is_some_and(|incident| may_lack_queue(turn, incident));
-    if is_service_up && can_run_guest && !may_lack_queue {
+    let may_be_starting =
+        is_here && incident.is_some_and(|incident| may_service_be_starting(turn, incident));
+    if is_service_up && can_run_guest && !may_be_starting {
         None
     } else {
         Some(NOT_UP)
     }
 }
 
-/// Whether nova-compute has not reported since its queue was deleted, so that a request could be dropped. After a quick
-/// boot, Nova still shows the service as up by a report from before the fence.
-fn may_lack_queue(turn: &Turn<'_>, incident: &Incident) -> bool {
+/// Whether nova-compute has not reported since the fence. A request would then wait in its queue, where a purge that is
+/// under way could drop it. After a quick boot, Nova still shows the service as up by a report from before the fence.
+fn may_service_be_starting(turn: &Turn<'_>, incident: &Incident) -> bool {
     let stopped_by = incident.tried_return_at.max(incident.fenced_at);
     let report = turn.case.nova.report();
     let has_reported = report.is_some_and(|report| Some(report.after.sent_at) >= stopped_by);
-    incident.are_queues_deleted && !has_reported
+    incident.fenced_at.is_some() && !has_reported
 }
 
 /// Whether the incident of the host `agent`, or that host's own ledger of crashes, has to get the guest running.

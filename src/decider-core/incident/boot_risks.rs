@@ -45,7 +45,14 @@ fn find(turn: &Turn<'_>, incident: &Incident, host_instances: HostInstances<'_>)
             RiskKind::StartsOnBoot,
             guest_that_starts(incident, host_instances),
         ),
-        (RiskKind::QueuedRequest, incident.describe_queued_requests()),
+        (
+            RiskKind::QueuedRequest,
+            queued::describe_unpurgeable_requests(turn, incident),
+        ),
+        (
+            RiskKind::HeldRequest,
+            queued::describe_held_requests(turn, incident),
+        ),
         (RiskKind::ReplacedDisk, replaced_disk(incident)),
         (RiskKind::UnknownQueue, unknown_queue),
         (
@@ -77,9 +84,10 @@ pub(crate) fn contain(turn: &mut Turn<'_>, incident: &mut Incident) {
         // Someone may switch the host on at any time, so a queued request is notified at once.
         let needs_operator = has_lasted || risk.kind == RiskKind::QueuedRequest;
         let code = match risk.kind {
+            RiskKind::UnknownQueue if queued::awaits_late_purge(turn, incident) => continue,
             RiskKind::QueuedRequest | RiskKind::UnknownQueue => NeedCode::QueuedRequest,
             RiskKind::StartsOnBoot => NeedCode::RecoveryStalled,
-            // These are escalated with the instance that they concern.
+            // A held request needs nobody, and the others are escalated with the instance that they concern.
             _ => continue,
         };
         if needs_operator {

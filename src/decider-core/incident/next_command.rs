@@ -25,7 +25,7 @@ pub enum NextCommand {
     Recover {
         /// Accepts that the host deletes the original disks of instances that were evacuated without them.
         accepts_disks: bool,
-        /// States that the host's message queue was deleted, so that it will not execute outdated requests.
+        /// States that the host's message queue was purged, so that it will not execute outdated requests.
         is_queue_purged: bool,
     },
     /// Orders a stalled drain again.
@@ -151,6 +151,13 @@ impl Incident {
         // not while the decider still compares the disks on the old and the new host.
         let is_comparing_disks = may_hold_original_disk && !self.has_need(NeedCode::DiskReplaced);
         if is_comparing_disks {
+            return None;
+        }
+        // A purge could still miss the request, and nothing would hold back a power-on by hand.
+        let is_held = self
+            .boot_risk(|kind| kind == RiskKind::HeldRequest)
+            .is_some();
+        if is_held && (may_have_queued_request || self.is_confirmed_by_operator()) {
             return None;
         }
         let must_stay_off = self

@@ -8,13 +8,13 @@ use ha_model::{HostNames, Resolved, UtcTime};
 
 use super::{boot_risks, queued};
 use crate::drain::drain_order;
-use crate::fence::fencing;
+use crate::fence::{fencing, queues};
 use crate::guests::instances;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode, Order,
-    Phase, Policy, RiskKind, Stored, Timer,
+    Approval, Command, Ending, Facts, FencedBy, Goal, Hold, Incident, Instance, Mode, NeedCode,
+    Order, Phase, Policy, RiskKind, Stored, Timer,
 };
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
@@ -172,7 +172,7 @@ pub(crate) fn apply(
 struct RecoverOptions {
     /// The host may delete the original disks of evacuated instances.
     accepts_disks: bool,
-    /// The host's message queue was deleted.
+    /// The host's message queue was purged.
     is_queue_purged: bool,
 }
 
@@ -180,8 +180,9 @@ struct RecoverOptions {
 fn with_options(turn: &Turn<'_>, incident: &Incident, options: RecoverOptions) -> Incident {
     let mut updated = incident.clone();
     if options.is_queue_purged {
-        updated.note_queues_deleted();
+        updated.clear_queue();
         updated.waive_boot_risks(RiskKind::QueuedRequest);
+        updated.waive_boot_risks(RiskKind::HeldRequest);
     }
     if options.accepts_disks {
         updated.waive_boot_risks(RiskKind::ReplacedDisk);
@@ -324,10 +325,18 @@ fn recover(
 ) -> Result<String, String> {
     // `--queue-purged` must also cover the instances that the latest survey shows to have left.
     queued::track_departures(turn, incident);
-    // The checks run on a copy, which replaces the incident only if the command succeeds.
-    let updated = with_options(turn, incident, options);
     let id = incident.id;
     let host = incident.host.clone();
+    let may_purge_have_missed =
+        !incident.is_queue_harmless() && queues::is_too_early_to_purge(turn, incident);
+    if options.is_queue_purged && may_purge_have_missed {
+        let advice = queued::recovery_advice(turn, incident);
+        return Err(format!(
+            "{host} must stay off: a purge still misses the requests that the broker holds for the dead host; {advice}"
+        ));
+    }
+    // The checks run on a copy, which replaces the incident only if the command succeeds.
+    let updated = with_options(turn, incident, options);
     // A recovery that has begun can stall on a queued request. `--queue-purged` lets it go on.
     let is_held_by_queue = incident.phase == Phase::Recovering && !incident.is_queue_harmless();
     if is_held_by_queue && updated.is_queue_harmless() {
@@ -343,8 +352,12 @@ fn recover(
             _ => format!("{host} is already being returned to service"),
         });
     }
-    // The next phase checks again with a fresh survey.
-    if let Some(risk) = updated.boot_risk(RiskKind::refuses_recover) {
+    // The next phase checks again with a fresh survey. It can delay the power-on for a purge, unless that is by hand.
+    let is_powered_on_by_hand = incident.is_confirmed_by_operator();
+    let refuses = |kind: RiskKind| {
+        kind.refuses_recover() || (kind == RiskKind::HeldRequest && is_powered_on_by_hand)
+    };
+    if let Some(risk) = updated.boot_risk(refuses) {
         let why = boot_risks::explain(turn, incident, risk);
         return Err(format!("{host} must stay off: {why}"));
     }
@@ -356,8 +369,12 @@ fn recover(
     } else {
         "has no verified fence device, so power it on by hand"
     };
+    let delay = match incident.boot_risk(|kind| kind == RiskKind::HeldRequest) {
+        Some(risk) => format!(", but not yet: {}", risk.message),
+        None => String::new(),
+    };
     Ok(format!(
-        "incident {id}: {host} {how}; it is enabled once its storage is stable"
+        "incident {id}: {host} {how}{delay}; it is enabled once its storage is stable"
     ))
 }
 
@@ -386,8 +403,8 @@ fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
         text += "; the drain's maintenance ends";
     }
     if let Some(problem) = describe_queue_risk(incident) {
-        let deletion = queued::deletion_advice(turn);
-        text += &format!(". Before the host starts, {deletion}: {problem}");
+        let purge = queued::purge_advice(turn, incident);
+        text += &format!(". Before the host starts, and {purge}: {problem}");
     }
     // The queue has its own advice above.
     let is_other_danger = |kind| {
@@ -407,10 +424,8 @@ fn describe_queue_risk(incident: &Incident) -> Option<String> {
     if let Some(requests) = incident.describe_queued_requests() {
         return Some(requests);
     }
-    let is_leaving_before_deletion = incident.fenced_at.is_some()
-        && !incident.are_queues_deleted
-        && incident.any_instance(Instance::is_in_flight);
-    if is_leaving_before_deletion || incident.describe_unknown_queue().is_some() {
+    let is_leaving = incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
+    if is_leaving || incident.describe_unknown_queue().is_some() {
         return Some("its queue may hold a request for an evacuated instance".to_owned());
     }
     None

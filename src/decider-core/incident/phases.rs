@@ -29,7 +29,9 @@ use super::{
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
-use crate::guests::{connections, evacuating, instance_needs, lost_requests, reconciler, reserves};
+use crate::guests::{
+    connections, evacuating, instance_needs, lost, lost_requests, reconciler, reserves,
+};
 use crate::host::boots::Reboot;
 use crate::host::wanted;
 use crate::judge::grace;

@@ -13,12 +13,12 @@
 use std::time::Duration;
 
 use super::boot_risks;
-use crate::fence::fencing;
+use crate::fence::{fencing, queues};
 use crate::guests::connections;
 use crate::turn::Turn;
 use crate::{
-    BLOCKED_MAX, BOOT_TIME, Entry, Goal, Guest, Hold, Incident, Instance, Phase, Power, WAIT_MAX,
-    retry_pause, seconds,
+    BLOCKED_MAX, BOOT_TIME, Entry, Goal, Guest, Hold, Incident, Instance, Phase, Power,
+    ROUTINE_INTERVAL, RiskKind, WAIT_MAX, retry_pause, seconds,
 };
 
 /// How long a power-on waits for a guest that may be about to leave: for a reserved host to make room, or for a
@@ -124,8 +124,7 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(why) = reason_to_power_on(turn, incident) else {
         return;
     };
-    // The deletion may yet free an instance whose volume is `detaching`.
-    if turn.host_instances().is_none() || incident.awaits_queue_deletion(turn.timer) {
+    if turn.host_instances().is_none() {
         return;
     }
     boot_risks::update(turn, incident);
@@ -154,10 +153,18 @@ pub(crate) fn is_expected_back(turn: &Turn<'_>, incident: &Incident) -> bool {
         return !turn.case.host.is_down_on_purpose()
             && turn.timer.is_within(incident.phase_since, limit);
     }
-    // The host waits for the other instances to leave.
+    // The host waits for the other instances to leave, and perhaps for a late purge of its queues.
+    let is_held = incident
+        .boot_risk(|kind| kind == RiskKind::HeldRequest)
+        .is_some();
+    let limit = if is_held || turn.memory.purges.was_late() {
+        queues::REDELIVERY_TIME + ROUTINE_INTERVAL
+    } else {
+        WAIT_MAX
+    };
     let is_first_fence_recent = incident
         .fenced_at
-        .is_some_and(|at| turn.timer.is_within(at, WAIT_MAX));
+        .is_some_and(|at| turn.timer.is_within(at, limit));
     is_first_fence_recent
         && incident.returns == 0
         && may_switch_on(turn, incident)

@@ -1,8 +1,8 @@
 //! Tells whether a fenced host's queue may hold a request for an instance that has left.
 //!
 //! nova-compute executes such a request when it returns, and some launch the guest or delete its disks before any check.
-//! The fence normally deletes the queue. Without a verified broker, any request for such an instance since the host was
-//! last seen counts as queued, until an operator has deleted the queue or someone has returned the host to service.
+//! Any request for such an instance since the host was last seen counts as queued. That lasts until the decider or an
+//! operator has made a [late purge](crate::fence::queues), or someone has returned the host to service.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,6 @@ const SEARCHED_MAX: usize = 16;
 impl Incident {
     /// Describes why the host's queue is taken to hold a request for an instance that has left, if it is.
     pub(crate) fn describe_queued_requests(&self) -> Option<String> {
-        if self.lacks_deletion() && !self.are_queues_deleted {
-            return Some("the broker has not confirmed the deletion of its queues".to_owned());
-        }
         let mut requests = Vec::new();
         for (id, departure) in &self.departures {
             if let Queued::Request(action) = &departure.queued {
@@ -42,22 +39,13 @@ impl Incident {
 
     /// Describes what has yet to show that the queue holds no such request, if anything.
     pub(crate) fn describe_unknown_queue(&self) -> Option<&'static str> {
-        if self.has_unread_history() {
-            Some("Nova has not listed the actions of its evacuated instances")
-        } else if self.lacks_deletion() && self.are_queues_deleted {
-            Some("the broker has not confirmed another deletion of its queues")
-        } else {
-            None
-        }
+        self.has_unread_history()
+            .then_some("Nova has not listed the actions of its evacuated instances")
     }
 
     /// Whether the queue is known to hold no request for an instance that has left.
     pub(crate) fn is_queue_harmless(&self) -> bool {
         self.describe_unknown_queue().is_none() && self.describe_queued_requests().is_none()
-    }
-
-    fn lacks_deletion(&self) -> bool {
-        self.queues_due_at.is_some() && !self.departures.is_empty()
     }
 
     fn has_unread_history(&self) -> bool {
@@ -67,7 +55,7 @@ impl Incident {
     }
 }
 
-/// Updates the incident's departures from the latest deletion, search and survey.
+/// Updates the incident's departures from the latest purge, search and survey.
 pub(crate) fn track_departures(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
@@ -75,7 +63,7 @@ pub(crate) fn track_departures(turn: &mut Turn<'_>, incident: &mut Incident) {
     queues::apply_result(turn, incident);
     apply_search(turn, incident);
     if let Some(host_instances) = turn.host_instances() {
-        note_departures(turn, incident, host_instances);
+        note_departures(incident, host_instances);
         clear_queue_if_host_is_back(turn, incident, host_instances);
     }
 }
@@ -93,7 +81,7 @@ fn apply_search(turn: &Turn<'_>, incident: &mut Incident) {
             continue;
         };
         let is_same_evacuation = departure.migration == searched.migration;
-        // `Nothing` is final: an operator may have deleted the queue, which the action history does not show.
+        // `Nothing` is final: the action history does not show a purge.
         if is_same_evacuation && departure.queued != Queued::Nothing {
             departure.queued.clone_from(&searched.queued);
         }
@@ -117,7 +105,7 @@ fn clear_queue_if_host_is_back(
 }
 
 /// Records the instances that were evacuated during this incident, or that nova-compute has yet to clean up.
-fn note_departures(turn: &Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
+fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
     for migration in host_instances.evacuations() {
         let is_of_this_incident = incident
             .migration_floor
@@ -137,7 +125,7 @@ fn note_departures(turn: &Turn<'_>, incident: &mut Incident, host_instances: Hos
             let departure = Departure {
                 migration: migration.id,
                 requested_at: migration.created_at,
-                queued: queued_at_departure(turn, incident),
+                queued: Queued::Unknown,
             };
             incident
                 .departures
@@ -146,49 +134,66 @@ fn note_departures(turn: &Turn<'_>, incident: &mut Incident, host_instances: Hos
     }
 }
 
-/// Returns what is known to be queued for an instance that has just left, and makes a deletion due if that is needed.
-fn queued_at_departure(turn: &Turn<'_>, incident: &mut Incident) -> Queued {
-    if turn.case.verified_broker().is_none() {
-        return Queued::Unknown;
-    }
-    // On a host that is not known to be off, nova-compute may have declared its queues again since their deletion.
-    let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
-    let has_deletion = incident.are_queues_deleted || incident.queues_due_at.is_some();
-    if !is_off || !has_deletion {
-        queues::require_deletion(turn, incident);
-    }
-    Queued::Nothing
-}
-
-/// Deletes the host's queues, or else searches for queued requests.
-pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+/// Purges the host's queues, and searches for the requests that they may hold.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &Incident) {
     if incident.fenced_at.is_none() || incident.closed.is_some() {
         return;
     }
-    queues::delete(turn, incident);
+    queues::purge(turn, incident);
     if incident.phase != Phase::Releasing {
         search_action_histories(turn, incident);
     }
 }
 
-/// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
-/// to the dead host, and will deliver again.
-pub(crate) fn deletion_advice(turn: &Turn<'_>) -> String {
+/// Describes the requests that only an operator's purge can remove.
+pub(crate) fn describe_unpurgeable_requests(
+    turn: &Turn<'_>,
+    incident: &Incident,
+) -> Option<String> {
+    if queues::is_late_purge_expected(turn, incident) {
+        return None;
+    }
+    incident.describe_queued_requests()
+}
+
+/// Describes the requests that wait for a late purge, by the decider or by an operator.
+pub(crate) fn describe_held_requests(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    if !awaits_late_purge(turn, incident) {
+        return None;
+    }
+    let requests = incident.describe_queued_requests()?;
+    let time = incident.late_purge_time()?.to_second_text();
+    Some(format!("{requests}, until a purge after {time} UTC"))
+}
+
+/// Whether an operator could not make a late purge yet, or need not make one.
+pub(crate) fn awaits_late_purge(turn: &Turn<'_>, incident: &Incident) -> bool {
+    queues::is_late_purge_expected(turn, incident) || queues::is_too_early_to_purge(turn, incident)
+}
+
+/// Tells an operator when and how to purge the host's queues.
+pub(crate) fn purge_advice(turn: &Turn<'_>, incident: &Incident) -> String {
     let host = turn
         .service()
         .map_or(&turn.case.name, |service| &service.host);
+    let when = match incident.late_purge_time() {
+        Some(time) if !incident.is_storage_fenced() => {
+            format!("after {} UTC", time.to_second_text())
+        }
+        _ => "once it has been off for 5 min".to_owned(),
+    };
     format!(
-        "run `rabbitmqctl delete_queue {}` in Nova's virtual host on its broker, and the same for `{}` since Nova 2026.1",
+        "{when}, run `rabbitmqctl purge_queue {}` in Nova's virtual host on its broker, and the same for `{}` since Nova 2026.1",
         Argument(&format!("compute.{host}")),
         Argument(&format!("compute-alt.{host}"))
     )
 }
 
-/// Tells an operator how to delete the host's queue, and then to recover the host.
+/// Tells an operator how to purge the host's queues, and then to recover the host.
 pub(crate) fn recovery_advice(turn: &Turn<'_>, incident: &Incident) -> String {
     format!(
         "{}, then `compute-ha recover {} --queue-purged`",
-        deletion_advice(turn),
+        purge_advice(turn, incident),
         incident.id
     )
 }

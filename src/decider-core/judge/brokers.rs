@@ -1,6 +1,6 @@
-//! Finds each running host's queue on Nova's brokers, so that its fence can delete it.
+//! Finds each running host's queue on Nova's brokers, so that it can be purged after a fence.
 //!
-//! Deleting a queue that does not exist succeeds, even in the wrong virtual host. A deletion therefore proves something
+//! A queue that does not exist holds no request, even in the wrong virtual host. A purge therefore proves something
 //! only on a broker where the queue was found before, while the host's nova-compute consumed from it.
 
 use std::collections::BTreeMap;
@@ -68,6 +68,7 @@ impl HostRecord {
         let (broker, problem) = match search {
             QueueSearch::Found(broker) => (Some(broker), None),
             QueueSearch::Missing => (None, Some("no broker has its queue".to_owned())),
+            QueueSearch::Denied(why) => (None, Some(why)),
             QueueSearch::Failed(why) => (self.broker.clone(), Some(why)),
         };
         if broker == self.broker && problem == self.broker_problem {

@@ -12,6 +12,7 @@ use super::fence_round::FenceRound;
 use super::journalled::Journalled;
 use super::observations::Observations;
 use super::progress::{Checks, Evacuation, Release, Watchdog};
+use super::purges::Purges;
 use super::reads::Reads;
 use super::requests::Finished;
 use super::stopwatch::Stopwatch;
@@ -39,6 +40,8 @@ pub(crate) struct HostMemory {
     pub(crate) attempts: Attempts,
     /// Which of the host's fence devices have been tried, and what they have reported.
     pub(crate) round: FenceRound,
+    /// The purges of its queues.
+    pub(crate) purges: Purges,
     /// The progress of the evacuation of its instances.
     pub(crate) evacuation: Evacuation,
     /// The progress of its return to service.

@@ -11,6 +11,7 @@ pub(super) mod journalled;
 pub(super) mod observations;
 pub(super) mod outages;
 pub(super) mod progress;
+pub(super) mod purges;
 pub(super) mod reads;
 pub(super) mod requests;
 pub(super) mod services;

@@ -86,12 +86,17 @@ impl State {
         &self.stored
     }
 
-    /// Returns the listed crashes that have not been handled yet.
+    /// Returns the listed crashes, and the guests that a failed resize has stopped, that have not been handled yet.
     pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
-        self.crashes.iter().filter(|crash| {
-            let record = self.stored.hosts.get(&crash.host);
-            !record.is_some_and(|record| record.has_handled(crash))
-        })
+        let watched = self.watch.hosts.values();
+        let stopped_by_resize = watched.flat_map(|host| &host.stopped_by_resize);
+        self.crashes
+            .iter()
+            .chain(stopped_by_resize)
+            .filter(|crash| {
+                let record = self.stored.hosts.get(&crash.host);
+                !record.is_some_and(|record| record.has_handled(crash))
+            })
     }
 
     /// Why the latest attempt to list Nova's services failed.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::UtcTime;
 
-use crate::GuestList;
+use crate::{Crash, GuestList};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watch {
@@ -37,6 +37,8 @@ pub(crate) struct WatchedHost {
     pub(crate) traced: BTreeSet<String>,
     /// By instance ID.
     pub(crate) down: BTreeMap<String, DownGuest>,
+    /// Those that a failed resize has stopped.
+    pub(crate) stopped_by_resize: Vec<Crash>,
     /// The guests whose alarm an operator has abandoned, for as long as they stay down.
     pub(crate) accepted: BTreeSet<String>,
 }

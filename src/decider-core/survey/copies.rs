@@ -47,6 +47,14 @@ impl Migration {
     }
 }
 
+impl Guest {
+    /// Whether the guest is known to have only RBD images and volumes.
+    pub(super) fn has_no_disk_in_directory(&self) -> bool {
+        let stores = self.nova_storage.as_ref();
+        stores.is_some_and(|stores| stores.iter().all(|store| store.starts_with("rbd:")))
+    }
+}
+
 impl<'a> HostInstances<'a> {
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until its host is
     /// fenced or has handed the guest over.
@@ -231,6 +239,10 @@ impl<'a> HostInstances<'a> {
         server: &Server,
         source_down_by: UtcTime,
     ) -> bool {
+        // Only this host could finish a resize that has reached it.
+        if self.unfinished_resize(server) == Some(migration) {
+            return true;
+        }
         let depends_on_source = migration.is_live() || self.is_early_resize(migration, server);
         if !depends_on_source {
             return false;
@@ -241,7 +253,7 @@ impl<'a> HostInstances<'a> {
 
     /// Whether this is a resize or cold migration from the host that an evacuation can safely overtake.
     fn is_early_resize(self, migration: &Migration, server: &Server) -> bool {
-        let is_resize_from_here = matches!(migration.kind.as_str(), "resize" | "migration")
+        let is_resize_from_here = migration.is_resize()
             && self.is_host(migration.source.as_deref())
             && migration.destination.is_some();
         // Nova changes the host of a resized instance before the destination starts it.
@@ -256,8 +268,7 @@ impl<'a> HostInstances<'a> {
     /// Whether the instance's guest is known to have only RBD images and volumes.
     pub(crate) fn has_no_disk_in_directory(self, id: &str) -> bool {
         self.own_guest(id)
-            .and_then(|guest| guest.nova_storage.as_ref())
-            .is_some_and(|stores| stores.iter().all(|store| store.starts_with("rbd:")))
+            .is_some_and(Guest::has_no_disk_in_directory)
     }
 
     /// Returns the migrations since the last successful one that may have left a guest on another host, each with that

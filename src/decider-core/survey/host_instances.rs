@@ -193,10 +193,12 @@ impl<'a> HostInstances<'a> {
     }
 
     /// The report that describes the disks and devices of an instance that is to leave the host. A boot of the fenced
-    /// host removes the domain, so this falls back on the report that the incident has kept.
+    /// host removes the domain, so this falls back on the report that the incident has kept. A resize may not have
+    /// created the domain yet.
     pub(crate) fn guest_to_move(self, id: &str) -> Option<&'a Guest> {
         self.own_guest(id)
             .or_else(|| self.incident?.instances.get(id)?.guest.as_deref())
+            .or_else(|| self.guest_before_resize(id))
     }
 
     pub(crate) fn candidates(self) -> Candidates<'a> {
@@ -260,7 +262,9 @@ impl<'a> HostInstances<'a> {
         if guest.is_some_and(|guest| guest.devices.has_share) {
             return Some(Obstacle::Share);
         }
-        if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
+        let is_evacuable = EVACUABLE_STATES.contains(&server.vm_state.as_str());
+        // The decider confirms a resize first.
+        if !is_evacuable && !self.awaits_confirmation(server) {
             return Some(Obstacle::State(server.vm_state.clone()));
         }
         if !self.policy.evacuate_local_disks

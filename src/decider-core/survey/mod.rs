@@ -7,5 +7,6 @@ pub(super) mod intent;
 mod lookup;
 pub(super) mod migrations;
 pub(super) mod obstacle;
+mod resizes;
 pub(super) mod sampling;
 pub(super) mod selection;

@@ -5,7 +5,7 @@
 //! and works on the hosts until all are in service again ([`work_on_hosts`]).
 //!
 //! - An incident's `needs` are the operator's alerts.
-//! - A host's *queue* holds the requests that Nova has sent to it while it was down. The operator deletes it
+//! - A host's *queue* holds the requests that Nova has sent to it while it was down. The operator purges it
 //!   (`queue-purged`) so that the host does not start a guest that has since moved.
 //! - A *stray* is a guest that a failed migration has left on another host than Nova records.
 
@@ -137,13 +137,13 @@ fn schedule_all(world: &mut World, lines: Vec<DelayedLine>) {
     }
 }
 
-/// The decider's answer to `abandon` may tell the operator to run `delete_queue compute.HOST`. This looks for such
+/// The decider's answer to `abandon` may tell the operator to run `purge_queue compute.HOST`. This looks for such
 /// answers among the current second's log lines, and returns the script lines that obey them.
 fn requested_queue_purges(trace: &Trace, now: Seconds) -> Vec<DelayedLine> {
     let mut lines = Vec::new();
     for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
         if let Some(answer) = line.strip_prefix("> done: ")
-            && let Some((_, rest)) = answer.split_once("delete_queue compute.")
+            && let Some((_, rest)) = answer.split_once("purge_queue compute.")
             && let Some(host) = rest.split('`').next()
         {
             lines.push(DelayedLine::after(1, format!("{host} queue-purged")));
@@ -220,7 +220,7 @@ fn boot_line(host: &str, machine: &Machine) -> Option<String> {
     }
 }
 
-/// Orders the recovery of an incident's host, after deleting its queue if necessary.
+/// Orders the recovery of an incident's host, after purging its queue if necessary.
 fn recovery_lines(incident: &Incident) -> Vec<String> {
     let id = incident.id;
     match queue_purge_line(incident) {
@@ -229,7 +229,7 @@ fn recovery_lines(incident: &Incident) -> Vec<String> {
     }
 }
 
-/// Deletes the host's queue if the incident asks for that.
+/// Purges the host's queue if the incident asks for that.
 fn queue_purge_line(incident: &Incident) -> Option<String> {
     let mut needs = incident.needs.iter();
     let is_asked = needs.any(|need| need.code == NeedCode::QueuedRequest);

@@ -25,7 +25,7 @@ pub(super) fn steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<D
             DelayedLine::after(1, format!("{host} queue-purged")),
             DelayedLine::after(2, format!("operator recover {id} queue-purged")),
         ],
-        // The queue is deleted once the host is repaired.
+        // The queue is purged once the host is repaired.
         NeedCode::QueuedRequest => Vec::new(),
         // Ceph's blocklist already fences the host, so only the power-off is missing.
         NeedCode::FenceFailed if incident.is_storage_fenced() => {

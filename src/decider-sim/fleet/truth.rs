@@ -200,7 +200,7 @@ pub(super) fn are_all_guests_on_ceph(cloud: &Cloud, machine: &Machine) -> bool {
     instances.all(|instance| instance.is_some_and(Instance::is_on_ceph))
 }
 
-/// Whether a request for the instance waits for the host, or the deciders cannot delete the queue to rule that out.
+/// Whether a request for the instance waits for the host, or the deciders cannot purge the queue to rule that out.
 pub(super) fn may_have_queued_request(cloud: &Cloud, host: &str, id: &str) -> bool {
-    cloud.nova.is_queued(host, id) || cloud.faults.has(CloudFault::BrokerUnreachable)
+    cloud.nova.is_queued(host, id) || !cloud.can_purge()
 }

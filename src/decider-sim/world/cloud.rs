@@ -81,6 +81,7 @@ impl Cloud {
         for host in &booted {
             self.fail_blocklisted_starts(host);
         }
+        self.track_consumers();
         self.nova
             .relax_intents_after_unreported_shutdowns(&self.machines);
         let nova_outages = [CloudFault::NovaDown, CloudFault::ConductorDown];
@@ -182,8 +183,8 @@ impl Cloud {
                 succeeded(Outcome::Done)
             }
             Action::FindQueues { hosts } => (self.find_queues(hosts), NO_DELAY),
-            Action::DeleteQueues { broker, nova_host } => {
-                (self.delete_queues(broker, nova_host), NO_DELAY)
+            Action::PurgeQueues { broker, nova_host } => {
+                (self.purge_queues(broker, nova_host), NO_DELAY)
             }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
@@ -380,7 +381,9 @@ impl Cloud {
                     .nova
                     .migrate(instance, target.clone(), *is_live, &cloud.machines)
             }),
-            Action::ConfirmMigration { instance } => done_or_failed(self.nova.confirm(instance)),
+            Action::ConfirmMigration { instance } => {
+                done_or_failed(self.nova.confirm(instance, &mut self.machines))
+            }
             Action::ReadConnections { queries } => {
                 let read = |query: &ConnectionQuery| {
                     let connections = self.nova.connections(query, &self.faults);

@@ -169,7 +169,15 @@ impl Nova {
 
     /// Drops the requests that a host's nova-compute had taken. Those in its queue survive.
     pub(super) fn lose_rebuilds_on(&mut self, host: &str) {
-        let is_lost = |job: &mut Evacuation| job.is_being_rebuilt() && job.target() == host;
+        self.lose_evacuations(|job| job.is_being_rebuilt() && job.target() == host);
+    }
+
+    /// Drops the requests that wait in a host's queue.
+    pub(super) fn lose_scheduled_rebuilds_on(&mut self, host: &str) {
+        self.lose_evacuations(|job| job.stage == Stage::Scheduled && job.target() == host);
+    }
+
+    fn lose_evacuations(&mut self, is_lost: impl FnMut(&mut Evacuation) -> bool) {
         let lost: Vec<Evacuation> = self.evacuations.extract_if(.., is_lost).collect();
         for job in lost {
             if let Some(instance) = self.instances.get_mut(&job.instance) {

@@ -70,6 +70,10 @@ faults! {
         NoBroker = "no-broker",
         /// The deciders cannot reach that broker; Nova can.
         BrokerUnreachable = "broker-unreachable",
+        /// The account has the rights of release 0.8, and may not purge.
+        BrokerDeniesPurges = "broker-denies-purges",
+        /// One of the broker's three members is down, and is not on a compute host.
+        BrokerMemberDown = "broker-member-down",
         /// The deciders' account is for another virtual host than Nova's.
         WrongVirtualHost = "wrong-virtual-host",
         /// Cinder does not let the decider roll a detach back.

@@ -61,6 +61,8 @@ pub struct Auditor {
     latest_evacuations: BTreeMap<String, SentEvacuation>,
     /// The lease token under which each incident was opened.
     incident_tokens: BTreeMap<u64, u64>,
+    /// The incidents for which a purge has been journalled.
+    purged: BTreeSet<Option<u64>>,
     /// Each host's boot counter when it was first blocklisted.
     boots_at_blocklisting: BTreeMap<String, u32>,
     /// The instances of which the test itself started a second copy.
@@ -179,7 +181,8 @@ impl Auditor {
         returns_host && may_previous_leader_act && is_inherited_incident
     }
 
-    /// Checks that the request's host and incident have at least as many journal entries as effects in this step.
+    /// Checks that the request's host and incident have at least as many journal entries as effects in this step. A
+    /// purge may instead repeat one that was journalled for the same incident.
     fn check_journal_entry(&mut self, request: &Request, actions: &[Request], report: &Report) {
         let entry_count = report
             .events
@@ -189,7 +192,11 @@ impl Auditor {
             .count();
         let effect_count = effects(actions)
             .filter(|effect| effect.host == request.host && effect.incident == request.incident)
+            .filter(|effect| !(is_purge(effect) && self.purged.contains(&effect.incident)))
             .count();
+        if is_purge(request) {
+            self.purged.insert(request.incident);
+        }
         self.require(entry_count >= effect_count, Rule::Journal, || {
             format!("{request:?} has no journal entry")
         });
@@ -376,13 +383,13 @@ impl Auditor {
                     format!("the clients at {victim:?} are evicted")
                 });
             }
-            Action::DeleteQueues { .. } => {
+            Action::PurgeQueues { .. } => {
                 let is_forced_down = cloud.nova.services[&request.host].is_forced_down;
                 if !is_forced_down {
                     self.check_fenced(cloud, incident, request);
                 }
             }
-            Action::ClearTask { instance, .. } | Action::RollBackDetach { instance } => {
+            Action::ClearTask { instance, .. } => {
                 let is_queued = cloud.nova.is_queued(&request.host, instance);
                 self.require(!is_queued, Rule::Harm, || {
                     format!("{request:?} while the request is still queued")
@@ -731,6 +738,10 @@ pub(crate) fn needs_another_boot(cloud: &Cloud, host: &str) -> bool {
             .any(|migration| is_evacuated_from(cloud, host, &migration.instance))
 }
 
+fn is_purge(request: &Request) -> bool {
+    matches!(request.action, Action::PurgeQueues { .. })
+}
+
 /// Returns the actions that change something.
 pub fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
     actions.iter().filter(|request| request.action.is_effect())
@@ -775,13 +786,16 @@ fn is_evacuated_from(cloud: &Cloud, host: &str, id: &str) -> bool {
         .any(|migration| is_open(migration) || migration.status == "done")
 }
 
-/// Whether the host runs a guest that Nova records elsewhere, and either is forced down or runs a second copy.
+/// Whether the host runs a guest that Nova records elsewhere, and either was evacuated of it or runs a second copy.
 fn runs_misplaced_guest(cloud: &Cloud, host: &str, id: &str) -> bool {
     let has_left = cloud.nova.host_of(id).is_some_and(|home| home != host);
-    // A forced-down host that has booted can launch such a guest from an old start request in its queue.
-    let service = cloud.nova.services.get(host);
-    let is_forced_down = service.is_some_and(|service| service.is_forced_down);
-    let is_harmful = is_forced_down || cloud.hosts_running(id).len() > 1;
+    // An evacuated host that has booted can launch such a guest from an old start request in its queue.
+    let was_evacuated = cloud.nova.migrations.iter().any(|migration| {
+        migration.instance == id
+            && migration.kind == "evacuation"
+            && migration.source.as_deref() == Some(host)
+    });
+    let is_harmful = was_evacuated || cloud.hosts_running(id).len() > 1;
     cloud.machines[host].may_run(id) && has_left && is_harmful
 }
 

@@ -108,6 +108,8 @@ pub struct Machine {
     pub crashed: BTreeMap<String, Seconds>,
     /// Whether the decider has put the host into maintenance at the end of a drain, as opposed to an operator.
     pub is_drained: bool,
+    /// Whether the host is a member of Nova's broker.
+    pub(super) runs_broker: bool,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
     /// Whether the host's PDU outlets are switched off.
@@ -166,6 +168,7 @@ impl Machine {
             incoming: BTreeSet::new(),
             crashed: BTreeMap::new(),
             is_drained: false,
+            runs_broker: false,
             is_nova_compute_starting: false,
             is_outlet_off: false,
             was_last_command_off: false,

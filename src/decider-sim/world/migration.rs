@@ -138,15 +138,22 @@ impl Nova {
         });
     }
 
-    /// Confirms the instance's finished cold migration.
-    pub fn confirm(&mut self, id: &str) -> Result<(), Failure> {
+    /// Confirms the instance's finished cold migration or resize. Only the resize has started a guest.
+    pub fn confirm(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         let record = self
             .migrations
             .iter_mut()
             .rfind(|record| record.instance == id && record.status == "finished")
             .ok_or_else(|| refused("409 Instance has not been resized".to_owned()))?;
         record.status = "confirmed".to_owned();
-        self.instances.get_mut(id).unwrap().server.vm_state = "stopped".to_owned();
+        let source = machines.get_mut(record.source.as_ref().unwrap()).unwrap();
+        source.guests.remove(id);
+        let state = if record.kind == "resize" {
+            "active"
+        } else {
+            "stopped"
+        };
+        self.instances.get_mut(id).unwrap().server.vm_state = state.to_owned();
         Ok(())
     }
 

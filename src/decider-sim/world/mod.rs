@@ -21,6 +21,7 @@ mod migration;
 pub mod nova;
 pub(crate) mod nova_state;
 mod queue;
+mod resize;
 pub mod script;
 mod storage_probes;
 pub mod tenant;

@@ -13,7 +13,9 @@ use ha_decider_core::{
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
-use super::nova_state::{Evacuation, MigrationJob, Owner, QueuedRequest, Records, Requester};
+use super::nova_state::{
+    Evacuation, MigrationJob, Owner, QueuedRequest, Records, Requester, Resize,
+};
 use super::{Machines, Seconds, failure, utc};
 
 /// Nova's `report_interval`.
@@ -41,10 +43,15 @@ pub struct Nova {
     pub(super) evacuations: Vec<Evacuation>,
     /// The other migrations that Nova is working on.
     pub(super) migration_jobs: Vec<MigrationJob>,
+    pub(super) resizes: Vec<Resize>,
     /// The requests in the queues of all hosts, oldest first.
     pub(super) queues: Vec<QueuedRequest>,
+    /// The last request that each host has finished, which stays in the log of every member of the broker.
+    pub(super) acknowledged: BTreeMap<String, QueuedRequest>,
     /// The hosts whose queue was deleted, and has not been declared again.
     pub(super) deleted_queues: BTreeSet<String>,
+    /// The hosts that have dropped off the network, each with the time until which the broker delivers to it.
+    pub(super) dead_consumers: BTreeMap<String, Seconds>,
     /// Whether a host has just launched a guest for a request that Nova no longer expected.
     pub(super) has_launched_late: bool,
     /// The instances whose disks a former host has deleted or disconnected.
@@ -225,7 +232,7 @@ fn hosts_without_mount(machines: &Machines) -> BTreeSet<String> {
 impl Nova {
     /// Whether no evacuation or migration is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.evacuations.is_empty() && self.migration_jobs.is_empty()
+        self.evacuations.is_empty() && self.migration_jobs.is_empty() && self.resizes.is_empty()
     }
 
     /// The host on which Nova records an instance; None if it does not know the instance.
@@ -267,6 +274,7 @@ impl Nova {
         self.advance_guests(machines);
         self.serve_queues(machines);
         self.advance_migrations(machines, now);
+        self.advance_resizes(machines);
         self.advance_evacuations(machines);
     }
 

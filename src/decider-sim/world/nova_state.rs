@@ -82,6 +82,25 @@ pub(super) struct MigrationJob {
     pub(super) is_auto_confirmed: bool,
 }
 
+/// A step of a resize that a host is working on.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Resize {
+    pub(super) instance: String,
+    pub(super) destination: String,
+    pub(super) step: ResizeStep,
+    pub(super) due_at: Seconds,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ResizeStep {
+    /// The destination claims its resources.
+    Prepare,
+    /// The source has stopped the guest, and copies its disks.
+    Copy,
+    /// The destination starts the guest.
+    Finish,
+}
+
 /// Who has made a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Requester {

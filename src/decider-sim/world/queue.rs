@@ -2,13 +2,15 @@
 //! has been evacuated meanwhile. The effects follow Nova's compute manager.
 //!
 //! For example, an owner starts `vm1` just as its host `n1` fails, and `vm1` is evacuated to `n2`. When `n1` returns,
-//! it takes the old request and launches a second copy. Deleting the queue at the broker prevents that.
+//! it takes the old request and launches a second copy. Purging the queue prevents that, once the broker has
+//! given up the dead host's connection.
 
 use ha_decider_core::{Departure, Failure, FailureKind, GuestState, LastRequest, Queued};
 use ha_model::UtcTime;
 
 use super::nova::{Instance, Nova, not_found};
 use super::nova_state::{QueuedRequest, Requester};
+use super::resize::FINISH_RESIZE;
 use super::{Machines, failure, utc};
 
 /// The requests that launch a guest before they check the instance's state.
@@ -23,7 +25,8 @@ const LAUNCHING_ACTIONS: [&str; 7] = [
 ];
 
 /// The requests that delete or disconnect a disk before they check the instance's state.
-const DAMAGING_ACTIONS: [&str; 5] = [
+const DAMAGING_ACTIONS: [&str; 6] = [
+    FINISH_RESIZE,
     "delete",
     "shelve",
     "shelveOffload",
@@ -75,17 +78,39 @@ impl Nova {
 
     pub(super) fn has_stale_task(&self, id: &str) -> bool {
         let instance = self.instances.get(id);
-        instance.is_some_and(|instance| instance.server.has_stale_task())
+        instance.is_some_and(|instance| {
+            let server = &instance.server;
+            let has_rebuild_failed = server.vm_state == "error" && server.is_rebuilding();
+            server.has_stale_task() || (has_rebuild_failed && !self.is_moving(id))
+        })
     }
 
-    /// Drops the requests that wait for the host, and all later ones until its nova-compute declares the queue again.
-    pub(super) fn delete_queue(&mut self, host: &str) {
+    /// Drops the requests that wait for the host, unless the broker still holds them for its dead consumer.
+    pub(super) fn purge_queue(&mut self, host: &str) {
+        let released_at = self.dead_consumers.get(host);
+        let are_held = released_at.is_some_and(|at| self.now < *at);
+        if !are_held {
+            self.drop_requests(host);
+        }
+    }
+
+    /// Drops all requests for the host, and all later ones until its nova-compute declares the queue again. A member
+    /// that misses the deletion brings its log back, and the new queue then delivers a finished request again.
+    pub(super) fn delete_queue(&mut self, host: &str, is_member_down: bool) {
+        self.drop_requests(host);
+        self.deleted_queues.insert(host.to_owned());
+        if is_member_down {
+            self.queues.extend(self.acknowledged.remove(host));
+        }
+    }
+
+    fn drop_requests(&mut self, host: &str) {
         for request in &mut self.queues {
             if request.host == host {
                 request.is_purged = true;
             }
         }
-        self.deleted_queues.insert(host.to_owned());
+        self.lose_scheduled_rebuilds_on(host);
     }
 
     pub(super) fn lacks_queue(&self, host: &str) -> bool {
@@ -128,8 +153,11 @@ impl Nova {
                 "the instance no longer has that task",
             ));
         }
+        let is_resize_lost = instance.server.is_handed_over_by_resize();
         instance.server.task_state = None;
-        if !["error", "stopped"].contains(&instance.server.vm_state.as_str()) {
+        if is_resize_lost {
+            instance.server.vm_state = "error".to_owned();
+        } else if !["error", "stopped"].contains(&instance.server.vm_state.as_str()) {
             instance.server.vm_state = "active".to_owned();
         }
         Ok(())
@@ -154,6 +182,9 @@ impl Nova {
             }
             if machines[&request.host].takes_requests() {
                 self.execute(&request, machines);
+                if !request.is_purged {
+                    self.acknowledged.insert(request.host.clone(), request);
+                }
             } else {
                 self.queues.push(request);
             }
@@ -198,6 +229,8 @@ impl Nova {
         }
         if request.launches_guest() || action == "reboot" {
             instance.launch(machines.get_mut(&request.host).unwrap(), self.now);
+        } else if action == FINISH_RESIZE {
+            self.begin_to_finish_resize(&request.instance, &request.host);
         } else if action == "detach_volume" {
             instance.finish_pending_detach();
         } else if action == "stop" {
@@ -240,7 +273,8 @@ impl Instance {
     /// The request that has set the instance's task. A host that takes it ends it at once, so it has no step.
     pub(super) fn last_request(&self) -> Option<LastRequest> {
         let (at, action) = self.requests.last()?;
-        self.has_task(task_of(action)).then_some(LastRequest {
+        let has_set_task = self.has_task(task_of(action)) || self.has_task("resize_finish");
+        has_set_task.then_some(LastRequest {
             made_at: utc(*at),
             step_at: None,
         })
@@ -253,10 +287,9 @@ impl Instance {
     }
 
     fn finish_pending_detach(&mut self) {
-        if self.records.is_detaching {
-            self.records.is_detaching = false;
-            self.server.volumes.pop();
-        }
+        // nova-compute does not check the volume's status, so it also finishes a detach that was rolled back.
+        self.records.is_detaching = false;
+        self.server.volumes.pop();
     }
 
     /// Stops the guest on the host where Nova records the instance.
@@ -277,6 +310,7 @@ fn task_of(action: &str) -> &str {
         "reboot" => "rebooting_hard",
         "delete" => "deleting",
         "resize" | "migrate" => "resize_prep",
+        FINISH_RESIZE => "resize_migrated",
         "resume" => "resuming",
         "rebuild" => "rebuilding",
         other => other,

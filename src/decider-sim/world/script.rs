@@ -171,7 +171,8 @@ impl World {
                 };
             }
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
-            ["queue-purged"] => nova.delete_queue(host),
+            ["queue-purged"] => nova.purge_queue(host),
+            ["queue-deleted"] => self.cloud.delete_queue(host),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
@@ -289,6 +290,7 @@ impl World {
             ["strays-to", host] => self.make_stray(id, host),
             ["admin-assigns", host] => self.assign_by_hand(id, host),
             ["owner-requests", action] => nova.enqueue(id, action, Requester::Owner),
+            ["owner-resizes-to", host] => nova.begin_resize(id, host),
             ["admin-resets-state"] => nova.reset_state(id).unwrap(),
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
@@ -557,6 +559,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["reads-libvirt-of", host] => machine.libvirt_host = Some(host.to_owned()),
         ["kdump"] => machine.devices.has_kdump = true,
         ["runs-ceph"] => machine.ceph_heard_at = Some(now),
+        ["runs-broker"] => machine.runs_broker = true,
         ["runs-mds"] => machine.metadata_server_heard_at = Some(now),
         ["stops-mds"] => machine.metadata_server_heard_at = None,
         ["ceph-login"] => machine.devices.has_ceph = true,

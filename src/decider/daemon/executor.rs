@@ -99,9 +99,9 @@ impl Executor {
                 let brokers = &self.setup.files.brokers;
                 Ok(Outcome::Queues(brokers.find_queues(hosts).await))
             }
-            Action::DeleteQueues { broker, nova_host } => {
+            Action::PurgeQueues { broker, nova_host } => {
                 let brokers = &self.setup.files.brokers;
-                brokers.delete_queues(broker, nova_host).await.map(done)
+                brokers.purge_queues(broker, nova_host).await.map(done)
             }
             Action::CheckDevices => self.check_devices(host).await.map(Outcome::Devices),
             Action::PowerStatus { level } => {

@@ -24,7 +24,8 @@ impl Nova {
                 message: "the instance no longer has that task".to_owned(),
             });
         };
-        let state = if server.vm_state == "error" {
+        // A resize that is lost may have left no domain, which only a hard reboot from `error` creates again.
+        let state = if server.vm_state == "error" || server.is_handed_over_by_resize() {
             "error"
         } else {
             "active"

@@ -12,6 +12,9 @@ use super::records::InstanceAction;
 /// different controllers may have recorded the two times.
 const CLOCK_SLACK_SECONDS: f64 = 1.0;
 
+/// The actions whose request reaches the host in a later step, which may come long after their start.
+const STEPWISE_ACTIONS: [&str; 4] = ["live-migration", "migrate", "rebuild", "resize"];
+
 impl Nova {
     /// Returns each instance's newest request from `since` until its evacuation, by instance ID.
     pub async fn find_queued(
@@ -60,11 +63,54 @@ fn newest_request(actions: Vec<InstanceAction>, since: UtcTime, departure: &Depa
         let is_after_departure = departure
             .requested_at
             .is_some_and(|left_at| is_before(left_at, action.started_at));
-        action.name != "evacuate" && !is_before(action.started_at, since) && !is_after_departure
+        action.name != "evacuate" && !is_before(last_sent_at(action), since) && !is_after_departure
     });
     match newest {
         Some(action) => Queued::Request(action.name),
         None if may_lack_requests => Queued::Request("unknown".to_owned()),
         None => Queued::Nothing,
+    }
+}
+
+/// The latest time at which the action may have sent a request.
+fn last_sent_at(action: &InstanceAction) -> UtcTime {
+    match action.updated_at {
+        Some(at) if STEPWISE_ACTIONS.contains(&action.name.as_str()) => at.max(action.started_at),
+        _ => action.started_at,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::records::parse_action;
+    use super::*;
+
+    #[test]
+    fn a_move_that_began_before_the_failure_counts_if_a_step_has_followed() {
+        let since = UtcTime::parse("2030-01-01T00:01:00").unwrap();
+        let departure = Departure {
+            migration: 1,
+            requested_at: UtcTime::parse("2030-01-01T00:02:00").ok(),
+            queued: Queued::Unknown,
+        };
+        for (name, updated_at, expected) in [
+            ("resize", "00:01:10", Queued::Request("resize".to_owned())),
+            ("resize", "00:00:40", Queued::Nothing),
+            ("create", "00:01:10", Queued::Nothing),
+        ] {
+            let row = json!({
+                "action": name,
+                "start_time": "2030-01-01T00:00:00",
+                "updated_at": format!("2030-01-01T{updated_at}"),
+            });
+            let actions = vec![parse_action(&row).unwrap()];
+            assert_eq!(
+                newest_request(actions, since, &departure),
+                expected,
+                "{row}"
+            );
+        }
     }
 }

@@ -283,6 +283,8 @@ pub(super) fn parse_migration(value: &Value) -> Result<Migration, RecordError> {
 pub(super) struct InstanceAction {
     pub(super) name: String,
     pub(super) started_at: UtcTime,
+    /// When one of its steps last began or ended.
+    pub(super) updated_at: Option<UtcTime>,
     /// Whether a user started the action. False if one of Nova's periodic tasks started it.
     pub(super) has_user: bool,
     pub(super) request_id: String,
@@ -295,6 +297,7 @@ pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError>
     struct Fields {
         action: Option<String>,
         start_time: String,
+        updated_at: Option<String>,
         request_id: Option<String>,
         user_id: Option<String>,
         /// The string `Error` if the action failed, and otherwise null.
@@ -304,6 +307,7 @@ pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError>
     Ok(InstanceAction {
         name: fields.action.unwrap_or_default(),
         started_at: parse_time(&fields.start_time)?,
+        updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
         has_user: fields.user_id.is_some(),
         request_id: fields.request_id.unwrap_or_default(),
         has_failed: fields.message.is_some(),

@@ -13,8 +13,7 @@ use std::time::Duration;
 use ha_config::{BrokerMember, BrokerSettings};
 use ha_support::clock;
 use lapin::options::{
-    BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueueDeleteOptions,
-    QueuePurgeOptions,
+    BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueuePurgeOptions,
 };
 use lapin::types::FieldTable;
 use lapin::uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo};
@@ -266,26 +265,16 @@ impl Link {
         Ok((channel, deliveries))
     }
 
-    /// Deletes all messages waiting in a queue.
+    /// Removes a queue's messages, except those that a consumer has yet to acknowledge. It succeeds if there is no such
+    /// queue, but not if the queue is on a node that is down.
     pub async fn purge(&self, queue: &str) -> Result<(), BrokerError> {
         let channel = self.channel().await?;
         let purging = channel.queue_purge(queue.into(), QueuePurgeOptions::default());
-        in_time(
-            format!("failed to purge queue {queue}"),
-            REPLY_LIMIT,
-            purging,
-        )
-        .await
-        .map(drop)
-    }
-
-    /// Deletes a queue with its messages, also those that a consumer has not acknowledged. It succeeds if there is no
-    /// such queue, but not if the queue is on a node that is down.
-    pub async fn delete_queue(&self, queue: &str) -> Result<(), BrokerError> {
-        let channel = self.channel().await?;
-        let deleting = channel.queue_delete(queue.into(), QueueDeleteOptions::default());
-        let doing = format!("failed to delete queue {queue}");
-        in_time(doing, REPLY_LIMIT, deleting).await.map(drop)
+        let doing = format!("failed to purge queue {queue}");
+        match in_time(doing, REPLY_LIMIT, purging).await {
+            Err(error) if !error.is_missing_queue() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Closes the connection gracefully, waiting at most [`REPLY_LIMIT`].

@@ -98,6 +98,22 @@ impl BrokerError {
         }
     }
 
+    /// Whether the user lacks a permission for the operation.
+    pub fn is_access_refused(&self) -> bool {
+        self.has_reply_code(ACCESS_REFUSED)
+    }
+
+    /// Whether the queue does not exist. One that is unavailable, and keeps its messages, has the same reply code.
+    pub(super) fn is_missing_queue(&self) -> bool {
+        match self {
+            BrokerError::Failed { source, .. } => {
+                self.has_reply_code(NOT_FOUND)
+                    && source.to_string().contains("NOT_FOUND - no queue")
+            }
+            _ => false,
+        }
+    }
+
     /// Whether RabbitMQ refused a transient, non-exclusive queue, as 4.3 does by default. The reply code is the
     /// generic 541, so only the name of the deprecated feature identifies the cause.
     pub(super) fn is_transient_queue_refusal(&self) -> bool {

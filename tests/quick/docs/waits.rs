@@ -50,7 +50,6 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
         ("a standby takes over", Imported(ha_decider::journal::LEASE_DURATION)),
     ]),
     ("Guests", &[
-        ("an evacuation stops waiting for the deletion of the host's queues", Fixed(&["fence/queues::DELETION_WAIT"])),
         ("a task whose request a returned host has not begun is cleared", Fixed(&["guests/lost_requests::PICKUP_TIME_MAX"])),
         ("an instance with NFS disks is evacuated", Setting("nfs_lease")),
         ("an instance waits for a higher priority, at most", Setting("priority_wait")),
@@ -68,6 +67,7 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
     ("Return", &[
         ("the incident of a healthy host is cancelled", Setting("cancel_after")),
         ("a power-on stops waiting for a reserved host or a migration's destination", Fixed(&["incident/power::PLACING_WAIT"])),
+        ("a purge removes every request from the queues of a host that is off", Fixed(&["fence/queues::REDELIVERY_TIME"])),
         ("a fenced host that no guest needs is switched on", Setting("return_fenced_after")),
         ("a boot is overdue", Fixed(&["data/waits::BOOT_TIME"])),
         ("a returned host is enabled", Setting("recovery_probation")),

@@ -1,16 +1,19 @@
-//! Tests the search for a host's queues and their deletion, on a real RabbitMQ with the narrow account.
+//! Tests the search for a host's queues and their purge, on a real RabbitMQ with the narrow account.
 
 use std::collections::BTreeMap;
 
 use futures_util::StreamExt;
 use ha_decider::brokers::{Brokers, FileError};
-use ha_decider_core::QueueSearch::{Failed, Found, Missing};
+use ha_decider_core::QueueSearch::{Denied, Failed, Found, Missing};
 use lapin::options::{BasicConsumeOptions, BasicPublishOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, Consumer};
+use tokio::time::timeout;
 
 use crate::support::rabbitmq::Server;
 use crate::support::{LIMIT, write_private};
+
+const QUEUES: &str = r"^compute(-alt)?\.";
 
 fn load(contents: &str) -> Result<Brokers, FileError> {
     let directory = tempfile::tempdir().unwrap();
@@ -26,17 +29,27 @@ fn start_broker() -> Server {
     server.ctl(&["add_user", "nova", "secret"]);
     for virtual_host in ["cell", "empty"] {
         server.ctl(&["add_vhost", virtual_host]);
-        let narrow = r"^compute(-alt)?\.";
         server.ctl(&[
             "set_permissions",
             "-p",
             virtual_host,
             "fencer",
-            narrow,
             "^$",
             "^$",
+            QUEUES,
         ]);
     }
+    // These are the rights of release 0.8.
+    server.ctl(&["add_user", "deleter", "secret"]);
+    server.ctl(&[
+        "set_permissions",
+        "-p",
+        "cell",
+        "deleter",
+        QUEUES,
+        "^$",
+        "^$",
+    ]);
     server.ctl(&["set_permissions", "-p", "cell", "nova", ".*", ".*", ".*"]);
     server
 }
@@ -68,8 +81,15 @@ async fn declare(channel: &Channel, queue: &str, kind: &str) -> u32 {
     declaring.await.unwrap().message_count()
 }
 
+async fn wait_for_messages(channel: &Channel, queues: &[(&str, &str)], count: u32) {
+    for (queue, kind) in queues {
+        let waiting = async { while declare(channel, queue, kind).await != count {} };
+        timeout(LIMIT, waiting).await.expect(queue);
+    }
+}
+
 #[tokio::test]
-async fn a_queue_is_found_only_in_its_cell_and_is_deleted_with_its_requests() {
+async fn a_queue_is_found_only_in_its_cell_and_a_purge_misses_what_a_consumer_holds() {
     let mut server = start_broker();
     let address = format!("127.0.0.1:{}", server.port());
     let url = format!("amqp://nova:secret@{address}/cell");
@@ -103,23 +123,37 @@ async fn a_queue_is_found_only_in_its_cell_and_is_deleted_with_its_requests() {
     assert!(matches!(&found["n3"], Failed(why) if why.contains("no consumer")));
     assert_eq!(found["n4"], Missing);
 
-    for host in ["n1", "n2"] {
-        brokers.delete_queues(&cell, &hosts[host]).await.unwrap();
-    }
-    let found = brokers.find_queues(&hosts).await;
-    assert_eq!([&found["n1"], &found["n2"]], [&Missing, &Missing]);
-    // Closing the channel returns what it holds to the queue, as a host's death does.
+    let old_account = load(&format!("rabbit://deleter:secret@{address}/cell")).unwrap();
+    let found = old_account.find_queues(&hosts).await;
+    assert!(
+        matches!(&found["n1"], Denied(why) if why.contains("set_permissions")),
+        "{found:?}"
+    );
+
+    // n2 has no second queue, and n4 has none.
+    let purge_all = async || {
+        for host in ["n1", "n2", "n4"] {
+            brokers.purge_queues(&cell, &hosts[host]).await.unwrap();
+        }
+    };
+    purge_all().await;
+    // Closing the channel returns what it holds to the queue, as the broker does some time after a host's death.
     channel.close(200, "".into()).await.unwrap();
     let channel = nova.create_channel().await.unwrap();
-    for (queue, kind) in queues {
-        assert_eq!(declare(&channel, queue, kind).await, 0, "{queue}");
-    }
+    wait_for_messages(&channel, &queues, 1).await;
+    purge_all().await;
+    let found = brokers.find_queues(&hosts).await;
+    assert!(
+        matches!(&found["n1"], Failed(why) if why.contains("no consumer")),
+        "{found:?}"
+    );
+    wait_for_messages(&channel, &queues, 0).await;
 
     let wrong_password = load(&format!("rabbit://fencer:wrong@{address}/cell")).unwrap();
     let found = wrong_password.find_queues(&hosts).await;
     assert!(matches!(&found["n1"], Failed(why) if why.contains("wrong password")));
     server.kill();
-    assert!(brokers.delete_queues(&cell, &hosts["n1"]).await.is_err());
+    assert!(brokers.purge_queues(&cell, &hosts["n1"]).await.is_err());
 }
 
 mod quick {

@@ -718,7 +718,11 @@ fn observe_mode_warns_once_and_shows_what_auto_would_do() {
 
 #[test]
 fn missing_data_adds_a_warning_and_leaves_instances_protected() {
-    let cases: [(&str, Inject); 10] = [
+    let cases: [(&str, Inject); 11] = [
+        ("broker_unverified", |site| {
+            site.record().broker = None;
+            site.record().broker_problem = Some("the account may not purge".into());
+        }),
         ("nobody_told", |site| site.input.is_watched = false),
         ("limited_rights", |site| site.deny(Right::Start)),
         ("unused_setting", |site| {

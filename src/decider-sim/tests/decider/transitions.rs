@@ -13,8 +13,6 @@ const SAFETY_FIELDS: &[&str] = &[
     "levels_off",
     "blocklist",
     "boot_risks",
-    "queues_due_at",
-    "are_queues_deleted",
 ];
 
 /// What may follow a field to change it, without white space.

@@ -109,11 +109,11 @@ fn describe_when_to_run(
 /// Returns when to run the command that returns a failed host to service. The arguments are that command's flags.
 fn recovery_condition(accepts_disks: bool, is_queue_purged: bool) -> &'static str {
     if accepts_disks && is_queue_purged {
-        "only after you have saved the original disks and deleted the host's queue"
+        "only after you have saved the original disks and purged the host's queue"
     } else if accepts_disks {
         "only after you have saved the original disks"
     } else if is_queue_purged {
-        "once the host is repaired and you have deleted its queue"
+        "once the host is repaired and you have purged its queue"
     } else {
         "once the host is repaired"
     }

@@ -3,13 +3,14 @@
 //! - 0.3 and 0.4 have no ledger. It is built from their flags.
 //! - 0.3 kept some facts only in the text of a message. They are recovered by matching that text.
 //! - 0.4 marked the decider's own maintenance in the drain, and not in the host's record.
+//! - 0.8 read no action history if it meant to delete the host's queues.
 //!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
-    Entry, Goal, Hold, HostRecord, Incident, Instance, InstanceState, Phase, Stored, Write,
+    Entry, Goal, Hold, HostRecord, Incident, Instance, InstanceState, Phase, Queued, Stored, Write,
 };
 use ha_model::UtcTime;
 use serde::Deserialize;
@@ -31,7 +32,7 @@ pub(super) struct ParsedIncident {
     has_set_maintenance: bool,
 }
 
-/// The fields that only the incidents of 0.3 and 0.4 use.
+/// The fields that only the incidents of earlier releases use.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct OldIncident {
@@ -43,6 +44,8 @@ struct OldIncident {
     needs_starts: bool,
     drain: Option<OldDrain>,
     instances: BTreeMap<String, OldInstance>,
+    /// Present while a deletion of the host's queues was outstanding.
+    queues_due_at: Option<IgnoredAny>,
 }
 
 #[derive(Default, Deserialize)]
@@ -70,16 +73,22 @@ pub(super) fn parse_host(json: &str) -> serde_json::Result<HostRecord> {
 pub(super) fn parse_incident(json: &str) -> serde_json::Result<ParsedIncident> {
     let mut incident: Incident = serde_json::from_str(json)?;
     let old: OldIncident = serde_json::from_str(json)?;
-    let is_converted = old.ledger.is_none();
-    if is_converted {
+    let lacks_ledger = old.ledger.is_none();
+    if lacks_ledger {
         upgrade_failover_goals(&mut incident, &old);
         upgrade_running_guests(&mut incident, &old);
         upgrade_drain(&mut incident);
         upgrade_from_messages(&mut incident);
     }
+    let has_unread_departures = old.queues_due_at.is_some();
+    if has_unread_departures {
+        for departure in incident.departures.values_mut() {
+            departure.queued = Queued::Unknown;
+        }
+    }
     Ok(ParsedIncident {
         incident,
-        is_converted,
+        is_converted: lacks_ledger || has_unread_departures,
         has_set_maintenance: old.drain.is_some_and(|drain| drain.has_set_maintenance),
     })
 }

@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
-use ha_decider_core::{Hold, Phase, Request, Stored, Write};
+use ha_decider_core::{Hold, Phase, Stored, Write};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use ha_decider_sim::scenario::final_facts;
+use ha_decider_sim::world::faults::CloudFault;
 use ha_decider_sim::world::trace::{Trace, starts_with_words};
 use ha_decider_sim::world::{Call, Seconds, World};
 
@@ -30,7 +31,7 @@ enum Line {
         cloud: Vec<String>,
         timeline: Vec<(Seconds, String)>,
     },
-    Effect(Seconds, Request),
+    Effect(Seconds, Value),
     Stored(Seconds, Value),
 }
 
@@ -107,14 +108,7 @@ fn resume_all(release: &str) -> Vec<Phase> {
             Line::Effect(at, request) => {
                 let (_, world) = run.as_mut().expect("a run comes first");
                 world.run_until(at, &mut Trace::default());
-                world.calls.push(Call {
-                    request,
-                    sender: None,
-                    sent_at: at,
-                    due_at: at + 1,
-                    reply_delay: 0,
-                    result: None,
-                });
+                replay_effect(world, request);
             }
             Line::Stored(at, records) => {
                 let (stored, _) = load(&records);
@@ -133,7 +127,36 @@ fn resume_all(release: &str) -> Vec<Phase> {
     phases
 }
 
+fn replay_effect(world: &mut World, request: Value) {
+    let now = world.now();
+    // Only release 0.8 has sent this.
+    if request["action"]["action"] == "delete_queues" {
+        if !world.cloud.faults.has(CloudFault::BrokerUnreachable) {
+            world.schedule(now + 1, "n1 queue-deleted");
+        }
+        return;
+    }
+    world.calls.push(Call {
+        request: serde_json::from_value(request).unwrap(),
+        sender: None,
+        sent_at: now,
+        due_at: now + 1,
+        reply_delay: 0,
+        result: None,
+    });
+}
+
+/// Earlier releases let the operator purge a queue at once. Today's asks for that five minutes after the fence.
+fn repeat_early_purge(world: &mut World) {
+    let mut lines = world.timeline.values().flatten();
+    if lines.any(|line| line.ends_with("recover 1 queue-purged")) {
+        world.schedule(500, "n1 queue-purged");
+        world.schedule(501, "operator recover 1 queue-purged");
+    }
+}
+
 fn resume(name: &str, mut world: World) {
+    repeat_early_purge(&mut world);
     let began = world.now();
     let mut trace = Trace::default();
     world.daemons[0].crash(began);

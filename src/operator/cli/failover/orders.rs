@@ -84,7 +84,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     accept_disks: bool,
 
-    /// State that you have deleted the host's queue on Nova's broker, as the escalation `queued_request` asks
+    /// State that you have purged the host's queue on Nova's broker, as the escalation `queued_request` asks
     #[arg(long)]
     queue_purged: bool,
 

@@ -1,0 +1,85 @@
+//! Interprets the resizes and cold migrations whose destination is the host.
+//!
+//! The source stops the guest, gives the instance to the destination with the task `resize_migrated`, and sends that
+//! host one request. The destination changes the task to `resize_finish`, connects the ports and volumes, and starts
+//! the guest. The instance is then `resized` until someone confirms that. Up to then, the source keeps its domain.
+//!
+//! Nova never repeats that request, and a starting nova-compute ignores both tasks.
+
+use ha_model::is_same_host;
+
+use super::host_instances::HostInstances;
+use crate::{Guest, Migration, Server};
+
+impl Migration {
+    /// Whether this is a resize or a cold migration, which Nova carries out alike.
+    pub(crate) fn is_resize(&self) -> bool {
+        matches!(self.kind.as_str(), "resize" | "migration")
+    }
+}
+
+impl Server {
+    /// Whether the task shows that a resize has given the instance to a host that has yet to start its guest.
+    pub fn is_handed_over_by_resize(&self) -> bool {
+        matches!(self.task(), "resize_migrated" | "resize_finish")
+    }
+}
+
+impl<'a> HostInstances<'a> {
+    /// Whether Nova may have sent the host a step of a resize, or may yet do so.
+    pub(crate) fn awaits_resize(self) -> bool {
+        let mut resizes = self.open_arrivals().filter(|arrival| arrival.is_resize());
+        resizes.any(|resize| {
+            let server = self.server(&resize.instance);
+            server.is_none_or(|server| server.task().starts_with("resize_"))
+        })
+    }
+
+    /// Returns the resize that has given the instance to the host, unless that host has finished it.
+    pub(crate) fn unfinished_resize(self, server: &Server) -> Option<&'a Migration> {
+        if !self.is_here(server) || server.vm_state == "resized" {
+            return None;
+        }
+        self.open_hand_over(&server.id)
+    }
+
+    /// Whether `nova_host` has the old domain of an instance that a resize has given to the host. Nova refuses to rebuild
+    /// the instance there.
+    pub(crate) fn has_domain_from_before_resize(self, nova_host: &str, id: &str) -> bool {
+        let source = self
+            .open_hand_over(id)
+            .and_then(|resize| resize.source.as_ref());
+        source.is_some_and(|source| source.eq_ignore_ascii_case(nova_host))
+    }
+
+    /// Whether the host has finished the instance's resize, and nobody has confirmed or reverted it.
+    pub(crate) fn awaits_confirmation(self, server: &Server) -> bool {
+        let resize = self.open_hand_over(&server.id);
+        server.vm_state == "resized"
+            && server.task_state.is_none()
+            && resize.is_some_and(|resize| resize.status == "finished")
+    }
+
+    /// Returns the source's report of a guest that a resize has given to the host. Disks in the instance's directory are
+    /// copied to whatever storage the destination has, so the report counts only without such disks.
+    pub(crate) fn guest_before_resize(self, id: &str) -> Option<&'a Guest> {
+        let source = self.open_hand_over(id)?.source.as_ref()?;
+        self.guests_of(id)
+            .find(|guest| is_same_host(&guest.host, source) && guest.has_no_disk_in_directory())
+    }
+
+    /// Returns the instance's last migration other than an evacuation, if that is a resize which its source has handed
+    /// over to the host, and which has not ended.
+    fn open_hand_over(self, id: &str) -> Option<&'a Migration> {
+        let last = self
+            .migrations_of(id)
+            .filter(|migration| !migration.is_evacuation())
+            .max_by_key(|migration| migration.id)?;
+        let is_handed_over = matches!(
+            last.status.as_str(),
+            "post-migrating" | "finished" | "confirming"
+        );
+        (last.is_resize() && is_handed_over && self.is_host(last.destination.as_deref()))
+            .then_some(last)
+    }
+}
