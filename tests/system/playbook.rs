@@ -21,6 +21,11 @@ fn the_playbook_and_the_packages_give_the_same_options() {
     assert_passes("test_defaults");
 }
 
+#[test]
+fn a_run_changes_the_rights_of_the_broker_account() {
+    assert_passes("test_broker");
+}
+
 mod slow {
     use super::*;
 

@@ -7,9 +7,14 @@ from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-found]
 
-# A purge needs `read`, which also lets the user read the requests that are queued for compute hosts, with their tokens.
-# It can neither send a message nor create or delete a queue.
-PERMISSIONS = {"configure": "^$", "write": "^$", "read": r"^compute(-alt)?\."}
+QUEUES = r"^compute(-alt)?\."
+# These releases of RabbitMQ let only a user that may configure a queue look for it.
+NEED_CONFIGURE = {"4.2.6", "4.3.0"}
+
+
+def permissions(version: str) -> dict[str, str]:
+    """A purge needs `read`, which also lets the user read the requests for compute hosts, with their tokens."""
+    return {"configure": QUEUES if version in NEED_CONFIGURE else "^$", "write": "^$", "read": QUEUES}
 
 
 class Account:
@@ -55,9 +60,10 @@ class Account:
         if found and found["tags"]:
             self.change("set_user_tags", self.user)
         granted = {row.pop("vhost"): row for row in self.rows("list_user_permissions", self.user)}
+        wanted = permissions(self.require("version", "--quiet").strip())
         for vhost in vhosts:
-            if granted.get(vhost) != PERMISSIONS:
-                self.change("set_permissions", f"--vhost={vhost}", self.user, *PERMISSIONS.values())
+            if granted.get(vhost) != wanted:
+                self.change("set_permissions", f"--vhost={vhost}", self.user, *wanted.values())
         for vhost in granted.keys() - vhosts:
             self.change("clear_permissions", f"--vhost={vhost}", self.user)
 
