@@ -21,7 +21,7 @@ use super::data::records::{HostRecord, Incident, Write};
 use super::data::states::{Phase, Verdict};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
-use super::guests::{crashes, duplicates};
+use super::guests::{crashes, duplicates, strays};
 use super::host::{boots, observing, wanted};
 use super::incident::{drill, failed, orders, phases};
 use super::judge::case::Case;
@@ -200,6 +200,7 @@ fn take_turn(
     turn.copy_incident_to_case(incident.as_ref());
     observing::note_verdict(turn, incident.as_ref());
     duplicates::track(turn, incident.as_ref(), guest_problems.duplicates);
+    strays::track(turn, incident.as_ref());
 
     // A failure, a reboot or a command may each open an incident. A host has at most one, so they share one new ID.
     let had_incident = incident.is_some();

@@ -89,7 +89,7 @@ fn advance_restart(turn: &mut Turn<'_>, id: &String, entry: &mut Entry) -> bool 
         Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
         Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
         Progress::Declined(why) => format!("is not restarted: {why}"),
-        Progress::Stuck(why) | Progress::Blocked(why) => {
+        Progress::Stuck(why) | Progress::Blocked(why) | Progress::Guarded(why) => {
             entry.obstacle = Some(why);
             return false;
         }

@@ -163,20 +163,11 @@ impl<'a> Copies<'a> {
         let other = host_instances
             .copies(&server.id)
             .find(|copy| copy.is_running())?;
-        // Skip the evacuation records that no host has begun. When Nova reuses an older record for a request, the newer
-        // one stays `accepted` forever, and would hide the one that shows what happened.
-        let migrations = host_instances
-            .migrations_of(&server.id)
-            .filter(|migration| !migration.is_unclaimed())
-            .filter(|migration| {
-                host_instances.is_host(migration.source.as_deref())
-                    || host_instances.is_host(migration.destination.as_deref())
-            });
         Some(Copies {
             own,
             other,
             server,
-            migration: migrations.max_by_key(|migration| migration.id),
+            migration: host_instances.last_move_at_host(&server.id),
         })
     }
 

@@ -23,3 +23,4 @@ pub(super) mod reconciler;
 pub(super) mod reserves;
 mod resizes;
 mod starting;
+pub(super) mod strays;

@@ -15,6 +15,8 @@ pub(super) enum Progress {
     Checking,
     /// Something prevents the start, but may end by itself.
     Blocked(String),
+    /// The start guard objects, so that a start by hand could add a second writer.
+    Guarded(String),
     /// Its ports or volumes are not known to belong to its host. Starting it would not repair that, so the text tells
     /// the operator what does.
     Disconnected(String),
@@ -35,7 +37,7 @@ impl Progress {
     pub(super) fn time_limit(&self) -> Duration {
         match self {
             Progress::Reached | Progress::Stuck(_) | Progress::Declined(_) => Duration::ZERO,
-            Progress::Blocked(_) | Progress::Disconnected(_) => BLOCKED_MAX,
+            Progress::Blocked(_) | Progress::Guarded(_) | Progress::Disconnected(_) => BLOCKED_MAX,
             Progress::Waiting(_) | Progress::Checking => WAIT_MAX,
         }
     }

@@ -213,6 +213,7 @@ pub(super) fn reconcile(
 struct OverdueGuests<'a> {
     not_running: Vec<Problem<'a>>,
     not_usable: Vec<Problem<'a>>,
+    guarded: Vec<Problem<'a>>,
     /// Whether a guest's ports and volumes are being read, so that its problem does not show in this step.
     is_incomplete: bool,
 }
@@ -240,6 +241,10 @@ impl<'a> OverdueGuests<'a> {
             Progress::Blocked(why) => {
                 turn.note_wait(format!("{} is blocked: {why}", server.label()));
                 (&mut self.not_running, why)
+            }
+            Progress::Guarded(why) => {
+                turn.note_wait(format!("{} is blocked: {why}", server.label()));
+                (&mut self.guarded, why)
             }
             Progress::Disconnected(why) => {
                 turn.note_wait(format!("{} is not usable: {why}", server.label()));
@@ -269,6 +274,13 @@ impl<'a> OverdueGuests<'a> {
             let message = format!(
                 "{}: not running as it should ({name}: {why}); check the guest, then start it or run `compute-ha approve {incident}`",
                 list_names(&self.not_running)
+            );
+            turn.raise_need(NeedCode::NotRunning, message);
+        }
+        if let Some(Problem { name, why }) = self.guarded.first() {
+            let message = format!(
+                "{}: not running as it should ({name}: {why}); do not start it, which could give its disks two writers; it is started once that has ended",
+                list_names(&self.guarded)
             );
             turn.raise_need(NeedCode::NotRunning, message);
         }

@@ -63,7 +63,7 @@ pub(super) fn start(
         resizes::confirm(turn, server, host_instances);
     }
     if let Some(why) = guard::objection(turn, incident, server, host_instances, guest.since) {
-        return Progress::Blocked(why);
+        return Progress::Guarded(why);
     }
     // This may advise a reboot, so the guard comes first.
     if !host_instances.is_here(server)

@@ -27,8 +27,8 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let verdict_since = observed.update_verdict(verdict, turn.timer.now);
     // Nova accepts evacuations from a host whose service is down. See `watch_untroubled_host` for why that is noted.
     let is_service_down = turn.services.is_evacuable(&turn.case.name);
-    let is_down_or_excused = is_service_down || turn.case.host.excuse.is_some();
-    observed.update_service_down(is_down_or_excused, turn.timer);
+    let is_excused = turn.case.host.excuse.is_some();
+    observed.update_service_down(is_service_down, is_excused, turn.timer);
 
     // A host whose incident an operator has abandoned gets no new one until it has been back in service.
     let is_in_service =
@@ -148,6 +148,7 @@ fn poll_fence_device(turn: &mut Turn<'_>, pace: Pace) {
 fn discard_unused_survey(turn: &mut Turn<'_>) {
     let is_in_use = !turn.case.record.ledger.is_empty()
         || !turn.memory.duplicates().is_empty()
+        || turn.memory.observed.has_service_just_returned(turn.timer)
         || turn.memory.explain_checks.are_running();
     if turn.case.host.excuse.is_some() && !is_in_use {
         turn.memory.reads.discard_survey();

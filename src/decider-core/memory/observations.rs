@@ -26,6 +26,8 @@ pub(crate) struct Observations {
     /// The start of an outage that another host shared for the whole grace period. It counts as shared from then on,
     /// whatever becomes of that host.
     shared_outage_start: Option<UtcTime>,
+    /// When Nova last showed the host's service as down.
+    nova_down_at: Option<UtcTime>,
     /// When the host's Nova service was last down, or the host last had an excuse; None after `SERVICE_DOWN_SLACK`.
     service_down_at: Option<UtcTime>,
     /// Whether the latest reading of Nova's instances showed none on this host.
@@ -63,6 +65,12 @@ impl Observations {
 
     pub(crate) fn service_down_at(&self) -> Option<UtcTime> {
         self.service_down_at
+    }
+
+    /// Whether the host's Nova service was down within `SERVICE_DOWN_SLACK`, and is up again.
+    pub(crate) fn has_service_just_returned(&self, timer: Timer) -> bool {
+        self.nova_down_at
+            .is_some_and(|at| at < timer.now && timer.age(at) <= SERVICE_DOWN_SLACK)
     }
 
     pub(crate) fn has_no_instances(&self) -> bool {
@@ -191,8 +199,11 @@ impl Observations {
 
     /// Records when the host's Nova service was last down, or the host was last excused (in maintenance, for example).
     /// That time is forgotten after `SERVICE_DOWN_SLACK`.
-    pub(crate) fn update_service_down(&mut self, is_down_or_excused: bool, timer: Timer) {
-        if is_down_or_excused {
+    pub(crate) fn update_service_down(&mut self, is_down: bool, is_excused: bool, timer: Timer) {
+        if is_down {
+            self.nova_down_at = Some(timer.now);
+        }
+        if is_down || is_excused {
             self.service_down_at = Some(timer.now);
         } else if let Some(down_at) = self.service_down_at
             && timer.age(down_at) > SERVICE_DOWN_SLACK

@@ -274,6 +274,18 @@ impl<'a> HostInstances<'a> {
         self.migrations_of(id).max_by_key(|migration| migration.id)
     }
 
+    /// The instance's latest migration from or to the host. An evacuation that no host has begun does not count: when
+    /// Nova reuses an older record for a request, the newer one stays `accepted`, and would hide what has happened.
+    pub(crate) fn last_move_at_host(self, id: &str) -> Option<&'a Migration> {
+        self.migrations_of(id)
+            .filter(|migration| !migration.is_unclaimed())
+            .filter(|migration| {
+                self.is_host(migration.source.as_deref())
+                    || self.is_host(migration.destination.as_deref())
+            })
+            .max_by_key(|migration| migration.id)
+    }
+
     /// The ID of the instance's latest migration that took effect.
     pub(super) fn last_success_of(self, id: &str) -> Option<u64> {
         let successes = self
