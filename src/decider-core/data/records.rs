@@ -799,7 +799,10 @@ impl Instance {
             | InstanceState::NoCapacity
             | InstanceState::Refused => true,
             InstanceState::Failed => !self.will_be_retried(),
-            InstanceState::Planned => matches!(self.hold, Some(Hold::NoTarget | Hold::Repeated)),
+            InstanceState::Planned => matches!(
+                self.hold,
+                Some(Hold::NoTarget | Hold::Repeated | Hold::LostRequest)
+            ),
             _ => false,
         }
     }

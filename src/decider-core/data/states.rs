@@ -58,6 +58,8 @@ codes! {
         /// The instance was recently evacuated from other hosts, and may be what makes them fail.
         Repeated = "repeated",
         NoTarget = "no_target",
+        /// A lost request may still reach any host, so no repeat is safe.
+        LostRequest = "lost_request",
     }
 
     /// The phase of an incident.

@@ -84,6 +84,13 @@ fn try_evacuation(
     let repeat = lost::allowed_repeat(turn, server, instance, host_instances);
     let hold = match &repeat {
         Repeat::Blocked(why) => Some((Hold::Busy, why.clone())),
+        Repeat::Nowhere => {
+            let why = format!(
+                "its lost request may still reach any host; once Nova's services have no backlog, run `compute-ha approve {}`",
+                incident.id
+            );
+            Some((Hold::LostRequest, why))
+        }
         _ => poll_for_hold(turn, incident, server, instance, host_instances),
     };
     instance.set_hold(turn, &server.id, hold);
@@ -114,7 +121,7 @@ fn prepare_and_evacuate(
     let required_target = match repeat {
         Repeat::Anywhere => None,
         Repeat::OnlyTo(host) => Some(host),
-        Repeat::NotYet | Repeat::Blocked(_) => {
+        Repeat::NotYet | Repeat::Nowhere | Repeat::Blocked(_) => {
             turn.note_wait("Nova has not shown what has become of a lost evacuation");
             return false;
         }

@@ -1,20 +1,19 @@
 //! Repeats an evacuation that Nova has lost, in a way that cannot launch the guest twice.
 //!
-//! The decider cannot tell a lost request from a slow one, so it assumes that the old request may still run. It relies
-//! on one step in Nova: each request sets the instance's task to `rebuilding`, and a target must change that task
-//! before it launches the guest. Only one of several competing requests can make that change.
+//! The decider cannot tell a lost request from a slow one, so it assumes that the old request may still run. Only
+//! libvirt keeps two requests from both launching the guest, since it runs one domain for each instance on a host.
 //!
-//! - The decider first resets the instance's state, which clears the task, and then repeats the request. An old request
-//!   that no host has begun then competes with the new one, and only one of them launches the guest.
-//! - An old request that a host has begun may already have changed the task. The new request then names the same host,
-//!   where libvirt runs only one domain for each instance.
-//! - The loser of the competition sets the task to `rebuilding` again, which would let a third request launch a second
-//!   guest. So only one request is ever given up.
+//! - The decider first resets the instance's state, which clears the task. A request that has not begun to attach the
+//!   volumes then fails, for as long as no repeat sets the task again.
+//! - The repeat names the host of the old request, unless that request has ended or its host is cut off.
+//! - If Nova does not show that host, nothing is repeated without an approval. The instance's own host is switched on
+//!   for it instead.
+//! - Only one request is ever given up.
 //!
 //! [`reset_stuck_evacuations`] does the reset, and [`allowed_repeat`] then says where the new request may go.
 //! `docs/development/evacuations.md` derives these rules from Nova's source.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{UtcTime, is_same_host};
 
@@ -35,6 +34,8 @@ pub(crate) enum Repeat {
     OnlyTo(String),
     /// Nova has not shown yet what has become of the lost request.
     NotYet,
+    /// The lost request may still reach any host. The guest can safely start on its own.
+    Nowhere,
     /// Only an operator can rule out a second writer.
     Blocked(String),
 }
@@ -84,6 +85,29 @@ pub(crate) fn reset_stuck_evacuations(
     }
 }
 
+/// Clears the task that a request has left by failing after it was given up. The instance's host is back or on its way,
+/// and that task would keep the guest from starting there.
+pub(crate) fn reset_late_failures(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let Some(host_instances) = turn.fresh_host_instances() else {
+        return;
+    };
+    for (id, instance) in &mut incident.instances {
+        let Some(server) = host_instances.resident(id) else {
+            continue;
+        };
+        let have_rebuilds_ended = server
+            .open_rebuilds
+            .as_ref()
+            .is_some_and(BTreeMap::is_empty);
+        // An owner's rebuild has the same task, but shows as the instance's last request.
+        let is_left_by_evacuation = have_rebuilds_ended && server.last_request.is_none();
+        if instance.was_reset && is_left_by_evacuation && has_stale_rebuild(server, host_instances)
+        {
+            reset_state(turn, server, instance);
+        }
+    }
+}
+
 /// Whether the task `rebuilding` belongs to no evacuation. An owner's rebuild leaves that task if the instance's host
 /// dies, and so does an old request that fails after the instance has moved. Nova never clears it while the host is
 /// down, and it blocks the evacuation.
@@ -110,7 +134,16 @@ pub(crate) fn allowed_repeat(
 
     // libvirt runs one domain per instance on a host, so a repeat is safe if it goes to the only host that may still
     // launch the guest. With two such hosts, no target is safe.
-    let mut hosts = hosts_that_may_launch(turn, server, instance, host_instances).into_iter();
+    let mut hosts = hosts_that_may_launch(turn, server, instance, host_instances);
+    for target in targets_of_unbegun_requests(server, instance, host_instances) {
+        let Some(host) = target else {
+            return Repeat::Nowhere;
+        };
+        if !is_cut_off(host, server, host_instances) {
+            hosts.insert(host);
+        }
+    }
+    let mut hosts = hosts.into_iter();
     match (hosts.next(), hosts.next()) {
         (None, _) => Repeat::Anywhere,
         (Some(host), None) => repeat_to_same_host(host, server, host_instances),
@@ -118,6 +151,39 @@ pub(crate) fn allowed_repeat(
             "{first} and {second} may both still be rebuilding it"
         )),
     }
+}
+
+/// Returns the target of each request that was given up before a host had begun it; None if the scheduler chooses. The
+/// repeat would let such a request launch the guest.
+fn targets_of_unbegun_requests<'a>(
+    server: &Server,
+    instance: &Instance,
+    host_instances: HostInstances<'a>,
+) -> Vec<Option<&'a String>> {
+    if !instance.was_reset {
+        return Vec::new();
+    }
+    let has_begun_on = |host: &String| {
+        let rebuilds = server.open_rebuilds.as_ref();
+        rebuilds.is_some_and(|rebuilds| rebuilds.contains_key(host))
+    };
+    // A boot of the old host closes the record, and so hides whether the request was begun.
+    let may_be_unbegun = |migration: &Migration| {
+        let is_open_there = migration.destination.as_ref().is_some_and(has_begun_on);
+        migration.is_unclaimed() || (migration.is_closed_by_source() && !is_open_there)
+    };
+    // A request that has taken over the record of a live migration leaves its own `accepted`.
+    let has_taken_over = begun_rebuilds(&server.id, instance, host_instances)
+        .iter()
+        .any(|migration| migration.is_live());
+    if has_taken_over && !instance.is_repeat {
+        return Vec::new();
+    }
+    host_instances
+        .unfinished_moves(&server.id)
+        .filter(|migration| may_be_unbegun(migration))
+        .map(|migration| migration.destination.as_ref())
+        .collect()
 }
 
 /// Returns the hosts on which an earlier request may still launch the guest, or may just have launched it.

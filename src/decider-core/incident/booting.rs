@@ -9,8 +9,9 @@
 use std::time::Duration;
 
 use super::power;
+use crate::guests::lost::Repeat;
 use crate::guests::placement::Room;
-use crate::guests::{connections, guard, placement};
+use crate::guests::{connections, guard, lost, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
@@ -186,7 +187,8 @@ fn poll_movability(
         // The incident does not track this instance yet, so no earlier attempt speaks against it.
         return true;
     };
-    if instance.is_planned_with_hold(Some(Hold::Repeated)) {
+    let repeat = lost::allowed_repeat(turn, server, instance, host_instances);
+    if instance.is_planned_with_hold(Some(Hold::Repeated)) || matches!(repeat, Repeat::Nowhere) {
         return false;
     }
     if instance.lacks_room() || instance.is_approved {

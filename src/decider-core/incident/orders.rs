@@ -293,6 +293,9 @@ fn retry_with_approval(
     // requests are cleared.
     instance.was_reset = false;
     instance.unanswered_target = None;
+    if instance.hold == Some(Hold::LostRequest) {
+        instance.set_hold(turn, id, None);
+    }
     instances::apply_change(turn, id, instance, change);
 }
 

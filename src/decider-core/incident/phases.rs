@@ -120,6 +120,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     run_phases_until_one_waits(turn, incident);
 
     // These matter in several phases.
+    if matches!(incident.phase, Phase::Recovering | Phase::Releasing) && incident.closed.is_none() {
+        lost::reset_late_failures(turn, incident);
+    }
     if incident.closed.is_none() {
         reconciler::start_on_unhealthy_host(turn, incident);
     }

@@ -48,7 +48,7 @@ impl Migration {
 
     /// Whether a starting nova-compute on the old host has closed this evacuation. It does so even if the instance has
     /// not moved.
-    pub(super) fn is_closed_by_source(&self) -> bool {
+    pub(crate) fn is_closed_by_source(&self) -> bool {
         self.is_evacuation() && self.status == "completed"
     }
 

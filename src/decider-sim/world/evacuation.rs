@@ -2,7 +2,8 @@
 //!
 //! A request can fail or be lost at each stage, and Nova accepts several requests for one instance at once. Its only
 //! protection against two of them launching the guest is the instance's `task_state`, its task for short. A request
-//! advances the task by compare-and-swap, and fails if another request has changed it first.
+//! advances the task by compare-and-swap, and fails if another request has changed it first. After the launch, it sets
+//! the task to `rebuilding` again, as Nova does from 2027.1, which lets a slower request pass too.
 //!
 //! `tests/cloud/long/contract.rs` compares this model with the real Nova.
 
@@ -125,27 +126,18 @@ impl Nova {
     }
 
     /// Whether a new request to evacuate the instance to `target` could launch its guest while a request in progress
-    /// launches it too. That cannot happen if both go to the same host, or if the task checks stop one of them.
-    pub(super) fn could_launch_twice(&self, id: &str, target: Option<&String>) -> bool {
-        let goes_elsewhere = |job: &Evacuation| target.is_none_or(|host| !job.goes_to(host));
-        self.evacuations_of(id).any(goes_elsewhere) && !self.would_task_check_stop_one(id)
-    }
-
-    /// Whether only one of a new request and the request in progress could pass the check of the instance's task.
-    fn would_task_check_stop_one(&self, id: &str) -> bool {
-        // A request that fails its check sets a task again. Among three requests, that can let a second one through.
-        if self.evacuations_of(id).count() != 1 {
-            return false;
-        }
-        // The new request sets the cleared task to `rebuilding`, and only the first request to get there can swap it.
-        let has_task = self
-            .instances
-            .get(id)
-            .is_some_and(|instance| instance.server.task_state.is_some());
-        let is_before_swap = self
-            .evacuations_of(id)
-            .all(|job| job.stage < Stage::Attaching);
-        !has_task && is_before_swap
+    /// launches it too. That cannot happen if both go to the same host. `is_cut_off` tells whether a host is unable to
+    /// open the instance's disks.
+    pub(super) fn could_launch_twice(
+        &self,
+        id: &str,
+        target: Option<&String>,
+        is_cut_off: impl Fn(&str) -> bool,
+    ) -> bool {
+        self.evacuations_of(id).any(|job| {
+            let goes_elsewhere = target.is_none_or(|host| !job.goes_to(host));
+            goes_elsewhere && !job.chosen_host.as_deref().is_some_and(&is_cut_off)
+        })
     }
 
     /// Returns the hosts on which Placement holds room for a guest that has not been launched yet, once for each such
@@ -422,6 +414,7 @@ impl Nova {
         let now = self.now;
         let instance = self.instance_mut(job);
         instance.owner.launched_at = Some(now);
+        instance.server.task_state = Some(REBUILDING.to_owned());
         if state != GuestState::Stopped {
             // The guest runs again, so an earlier stop by its user must not be taken as the cause of the next stop.
             instance.server.is_stopped_by_user = None;

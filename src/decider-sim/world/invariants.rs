@@ -20,6 +20,7 @@ use super::Seconds;
 use super::ceph::{OSD_GRACE, daemons};
 use super::cloud::{Cloud, SLOW_BMC};
 use super::faults::{CloudFault, HostFault};
+use super::machine::Run;
 use super::nova::is_open;
 
 /// Maximum time between the last moment at which the source host had no power and an evacuation request.
@@ -660,7 +661,10 @@ impl Auditor {
             let has_same_target = target.is_some() && target == earlier.target.as_ref();
             !has_arrived && !has_same_target
         });
-        let is_only_request = !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target);
+        let is_cut_off =
+            |host: &str| cloud.machines[host].run == Run::Off || cloud.is_blocklisted(host);
+        let is_only_request =
+            !may_arrive_elsewhere && !cloud.nova.could_launch_twice(id, target, is_cut_off);
         self.require(is_only_request, Rule::OneRequest, || {
             format!("{id} is requested again")
         });
