@@ -365,8 +365,12 @@ impl Lab {
         wait_for(&format!("open gates for {node}"), || {
             let report = self.query(&format!("explain {node}"));
             let assessment = &report["assessment"];
+            // It is closed for the leader's own host, until another decider takes over.
+            let is_excused =
+                |gate: &Json| gate["gate"] == "self_check" && self.controllers().contains(&node);
             let matches = assessment["verdict"] == "healthy"
-                && items(&assessment["gates"]).all(|gate| gate["is_open"] == true);
+                && items(&assessment["gates"])
+                    .all(|gate| gate["is_open"] == true || is_excused(gate));
             matches.then_some(()).ok_or(format!("{report:#}"))
         });
     }

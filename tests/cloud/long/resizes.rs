@@ -93,7 +93,6 @@ fn every_guest_runs_again_whichever_step_its_resize_has_reached() {
     let [_, _, migrating_port, late_port, migrated_port, ..] =
         ports.each_ref().map(|port| port["id"].as_str().unwrap());
     lab.wait_until_protected(SOURCE);
-    lab.wait_for_gates(DESTINATION);
     lab.set_service(SPARE, "disabled");
 
     resize(&lab, finished);
