@@ -1,7 +1,6 @@
 //! Tests encrypted volumes, target hosts with different storage, and guests that cannot write.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value as Json, json};
 
@@ -65,13 +64,16 @@ fn encrypted_guest_moves_to_matching_storage_and_io_errors_are_reported() {
 #[test]
 fn recovery_is_blocked_after_an_evacuation_replaced_a_disk() {
     let lab = Lab::up(&["--credential", "evacuator"]);
+    // The agent reads a copy of Nova's configuration that goes stale.
+    let original = lab.etc("node-2", "nova/nova.conf");
+    fs::copy(original, lab.etc("node-2", "nova/stale.conf")).unwrap();
+    let option = "[compute]\nnova_config_files = /etc/nova/stale.conf\n";
+    lab.append("node-2", "ceilometer/ceilometer_ha.conf", option);
+    lab.run(&["service", "restart", "node-2", "agent"]);
     use_local_disks(&lab, "node-2");
-    let hidden = fs::Permissions::from_mode(0o600);
-    fs::set_permissions(lab.etc("node-2", "nova/nova.conf"), hidden).unwrap();
     lab.set_service("node-3", "disabled");
     let [id] = lab.boot(["web:node-1"]);
-    lab.wait_for_coverage(&id, "unverified", &["targets_unverified"]);
-    lab.wait_for_gates("node-1");
+    lab.wait_until_protected("node-1");
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("disk_replaced");
     assert_eq!(lab.query("recover 1"), Json::Null);
