@@ -111,6 +111,10 @@ fn canonical(spec: &OptionSpec, value: &Json, directory: &Path) -> Vec<String> {
                 "storage_server_address" | "storage_source_address" => {
                     joined.replace(['[', ']'], "").to_lowercase()
                 }
+                "nova_config_files" => {
+                    let paths: Vec<String> = items.iter().map(|path| in_directory(path)).collect();
+                    paths.join(", ")
+                }
                 _ => joined,
             }]
         }
