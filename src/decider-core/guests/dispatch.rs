@@ -189,7 +189,7 @@ fn evacuate(
         && let Some(source) = &resize.source
     {
         let message = format!(
-            "the resize of {} is lost; Nova keeps migration {} open, with its allocation and a stopped domain on {source}",
+            "the resize of {} is lost; the allocation of migration {} and a stopped domain stay on {source}",
             server.label(),
             resize.id
         );
@@ -238,6 +238,9 @@ fn poll_for_hold(
     }
     if !host_instances.is_here(server) {
         return Some((Hold::Busy, "Nova no longer has it on this host".to_owned()));
+    }
+    if host_instances.is_resized_until_confirmed(server) {
+        return Some((Hold::Busy, "Nova is confirming its resize".to_owned()));
     }
 
     if turn.case.nova.targets == 0 {

@@ -264,7 +264,7 @@ impl<'a> HostInstances<'a> {
         }
         let is_evacuable = EVACUABLE_STATES.contains(&server.vm_state.as_str());
         // The decider confirms a resize first.
-        if !is_evacuable && !self.awaits_confirmation(server) {
+        if !is_evacuable && !self.is_resized_until_confirmed(server) {
             return Some(Obstacle::State(server.vm_state.clone()));
         }
         if !self.policy.evacuate_local_disks

@@ -60,6 +60,18 @@ impl<'a> HostInstances<'a> {
             && resize.is_some_and(|resize| resize.status == "finished")
     }
 
+    /// Whether the instance is `resized`, and a confirmation would end that or is doing so. The source closes the
+    /// migration some seconds before it changes the instance's state.
+    pub(crate) fn is_resized_until_confirmed(self, server: &Server) -> bool {
+        let is_confirmable = |resize: &Migration| {
+            matches!(
+                resize.status.as_str(),
+                "finished" | "confirming" | "confirmed"
+            )
+        };
+        server.vm_state == "resized" && self.resize_to_host(&server.id).is_some_and(is_confirmable)
+    }
+
     /// Returns the source's report of a guest that a resize has given to the host. Disks in the instance's directory are
     /// copied to whatever storage the destination has, so the report counts only without such disks.
     pub(crate) fn guest_before_resize(self, id: &str) -> Option<&'a Guest> {
@@ -68,18 +80,22 @@ impl<'a> HostInstances<'a> {
             .find(|guest| is_same_host(&guest.host, source) && guest.has_no_disk_in_directory())
     }
 
-    /// Returns the instance's last migration other than an evacuation, if that is a resize which its source has handed
-    /// over to the host, and which has not ended.
+    /// Returns the resize that its source has handed over to the host, unless it has ended.
     fn open_hand_over(self, id: &str) -> Option<&'a Migration> {
+        self.resize_to_host(id).filter(|resize| {
+            matches!(
+                resize.status.as_str(),
+                "post-migrating" | "finished" | "confirming"
+            )
+        })
+    }
+
+    /// Returns the instance's last migration other than an evacuation, if that is a resize to the host.
+    fn resize_to_host(self, id: &str) -> Option<&'a Migration> {
         let last = self
             .migrations_of(id)
             .filter(|migration| !migration.is_evacuation())
             .max_by_key(|migration| migration.id)?;
-        let is_handed_over = matches!(
-            last.status.as_str(),
-            "post-migrating" | "finished" | "confirming"
-        );
-        (last.is_resize() && is_handed_over && self.is_host(last.destination.as_deref()))
-            .then_some(last)
+        (last.is_resize() && self.is_host(last.destination.as_deref())).then_some(last)
     }
 }

@@ -148,12 +148,11 @@ impl Nova {
         record.status = "confirmed".to_owned();
         let source = machines.get_mut(record.source.as_ref().unwrap()).unwrap();
         source.guests.remove(id);
-        let state = if record.kind == "resize" {
-            "active"
+        if record.kind == "resize" {
+            self.begin_to_confirm_resize(id);
         } else {
-            "stopped"
-        };
-        self.instances.get_mut(id).unwrap().server.vm_state = state.to_owned();
+            self.instances.get_mut(id).unwrap().server.vm_state = "stopped".to_owned();
+        }
         Ok(())
     }
 

@@ -99,6 +99,8 @@ pub(super) enum ResizeStep {
     Copy,
     /// The destination starts the guest.
     Finish,
+    /// The source has closed the migration, and cleans up.
+    Confirm,
 }
 
 /// Who has made a request.

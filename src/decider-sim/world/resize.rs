@@ -19,6 +19,7 @@ pub(super) const FINISH_RESIZE: &str = "finish_resize";
 const PREPARATION_TIME: Seconds = 2;
 const COPY_TIME: Seconds = 5;
 const FINISH_TIME: Seconds = 5;
+const CONFIRMATION_TIME: Seconds = 10;
 
 impl Nova {
     pub(super) fn begin_resize(&mut self, id: &str, destination: &str) {
@@ -37,6 +38,11 @@ impl Nova {
         self.add_resize_step(id, destination, ResizeStep::Finish, FINISH_TIME);
     }
 
+    pub(super) fn begin_to_confirm_resize(&mut self, id: &str) {
+        let destination = self.instances[id].host().to_owned();
+        self.add_resize_step(id, &destination, ResizeStep::Confirm, CONFIRMATION_TIME);
+    }
+
     pub(super) fn advance_resizes(&mut self, machines: &mut Machines) {
         for resize in std::mem::take(&mut self.resizes) {
             let is_destination_up = machines[&resize.destination].takes_requests();
@@ -49,6 +55,10 @@ impl Nova {
                 }
                 ResizeStep::Copy if is_due => self.hand_over(&resize, is_destination_up),
                 ResizeStep::Finish if is_due => self.launch_resized(&resize, machines),
+                ResizeStep::Confirm if is_due => {
+                    let instance = self.instances.get_mut(&resize.instance).unwrap();
+                    instance.server.vm_state = "active".to_owned();
+                }
                 _ => self.resizes.push(resize),
             }
         }
