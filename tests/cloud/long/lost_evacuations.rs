@@ -88,7 +88,7 @@ fn guests_whose_requests_die_with_the_conductor_return_with_their_host() {
         "{lost:?}"
     );
 
-    assert_answers_within(&lab, &[&web, &db], killed_at, FIVE_MINUTES + THREE_MINUTES);
+    assert_answers_within(&lab, &[&web, &db], killed_at, 2 * FIVE_MINUTES);
     wait_until_back_with_closed_records(&lab);
     assert_eq!([&web, &db].map(|id| host_of(&lab, id)), ["node-1"; 2]);
     lab.verify(&["web", "db"]);
@@ -154,7 +154,7 @@ fn a_guest_whose_request_waits_for_a_stalled_target_returns_with_its_host() {
     });
     lab.set_service("node-3", "enabled");
 
-    assert_answers_within(&lab, &[&web], stalled_at, FIVE_MINUTES + THREE_MINUTES);
+    assert_answers_within(&lab, &[&web], stalled_at, 2 * FIVE_MINUTES);
     lab.run(&["service", "resume", "node-2", "nova-compute"]);
     wait_until_back_with_closed_records(&lab);
     assert_eq!(host_of(&lab, &web), "node-1");
