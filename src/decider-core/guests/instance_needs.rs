@@ -6,7 +6,6 @@ use std::time::Duration;
 use ha_model::Name;
 use ha_model::UtcTime;
 
-use super::instances::LOST_AFTER;
 use crate::turn::Turn;
 use crate::{
     BLOCKED_MAX, Goal, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase,
@@ -152,7 +151,7 @@ fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<Need
 /// Whether the decider has just given the instance's first lost request up, and is about to repeat it.
 fn is_being_reset(instance: &Instance, now: UtcTime) -> bool {
     let stalled_for = between(instance.last_progress(), now);
-    instance.was_reset && !instance.is_repeat && stalled_for < LOST_AFTER + BLOCKED_MAX
+    instance.was_reset && !instance.is_repeat && stalled_for < instance.stall_limit() + BLOCKED_MAX
 }
 
 /// Returns the need of an instance whose evacuation has yet to be requested, if it has one.

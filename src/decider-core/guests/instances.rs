@@ -36,7 +36,7 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Guest, Hold, Incident, Instance, InstanceState as State,
-    Migration, Phase, Server, between, retry_pause, seconds,
+    Migration, Phase, Server, WAIT_MAX, between, retry_pause, seconds,
 };
 
 /// A request counts as lost after this long without progress. The value is twice Nova's scheduler timeout.
@@ -551,7 +551,17 @@ impl Instance {
 
     /// Whether Nova has accepted the evacuation, and has made no progress with it for too long.
     pub(crate) fn is_stuck(&self, now: UtcTime) -> bool {
-        self.state == State::Moving && between(self.last_progress(), now) >= LOST_AFTER
+        self.state == State::Moving && between(self.last_progress(), now) >= self.stall_limit()
+    }
+
+    /// How long the evacuation may make no progress before it is given up. A request without a known target cannot be
+    /// repeated, so it gets longer: Nova's messages stall for minutes when the failed host was a member of its broker.
+    pub(super) fn stall_limit(&self) -> Duration {
+        if self.state == State::Moving && self.target.is_none() {
+            WAIT_MAX
+        } else {
+            LOST_AFTER
+        }
     }
 
     /// Whether an earlier request may still be running, or may still arrive.

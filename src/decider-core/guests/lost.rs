@@ -40,7 +40,7 @@ pub(crate) enum Repeat {
     Blocked(String),
 }
 
-/// Gives up the evacuations that have made no progress for `LOST_AFTER`, by resetting their instances in Nova. A later
+/// Gives up the evacuations that have made no progress for too long, by resetting their instances in Nova. A later
 /// survey then shows them as failed, and they are retried like any other.
 pub(crate) fn reset_stuck_evacuations(
     turn: &mut Turn<'_>,
@@ -53,7 +53,7 @@ pub(crate) fn reset_stuck_evacuations(
             continue;
         };
         let stalled_for = turn.timer.observed_for(instance.last_progress());
-        let is_overdue = stalled_for >= LOST_AFTER;
+        let is_overdue = stalled_for >= instance.stall_limit();
         // The ports are read early, so that the first notification already has the cause.
         let leftover_binding = if instance.state == State::Moving && stalled_for >= LOST_AFTER / 2 {
             connections::leftover_binding(turn, server, host_instances)

@@ -26,6 +26,8 @@ use crate::world::{Seconds, World};
 const FAULTS_MAX: usize = 2;
 /// How long the decider may take to notice that Nova has lost an evacuation request, and to repeat it.
 const LOST_REQUEST_GRACE: Seconds = 150;
+/// The same if Nova shows no target for that request, which may only be waiting for the broker.
+const UNPLACED_REQUEST_GRACE: Seconds = 330;
 /// How long a crashed guest must run to count as recovered. If it is down again sooner, that is still the same crash.
 const RUNNING_MIN: Seconds = 30;
 
@@ -308,9 +310,16 @@ fn excuse_for_falling_behind(
 ) -> Option<Excuse> {
     let instance = &world.cloud.nova.instances[id];
     // A request that Nova has lost cannot be told from a slow one for a while.
-    let is_lost = instance
-        .lost_at
-        .is_some_and(|at| world.now() - at <= LOST_REQUEST_GRACE);
+    let mut records = world.cloud.nova.migrations.iter();
+    let has_target = records
+        .rfind(|record| record.instance == id)
+        .is_some_and(|record| record.destination.is_some());
+    let grace = if has_target {
+        LOST_REQUEST_GRACE
+    } else {
+        UNPLACED_REQUEST_GRACE
+    };
+    let is_lost = instance.lost_at.is_some_and(|at| world.now() - at <= grace);
     if is_lost || second_writer::suspected_destination(history, world, id).is_some() {
         return Some(Excuse::SecondWriter);
     }

@@ -59,6 +59,7 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
         ("the first retry", Fixed(&["data/timer::RETRY_PAUSE_MIN"])),
         ("each later retry, at most", Fixed(&["data/timer::RETRY_PAUSE_MAX"])),
         ("a request is lost, and a member of a server group stops waiting for it", Fixed(&["guests/instances::LOST_AFTER"])),
+        ("a request without a known target is lost", Fixed(&["data/waits::WAIT_MAX"])),
         ("a rebooted host's list of guests is no longer awaited", Fixed(&["host/boots::LIST_WAIT"])),
         ("a reboot without effect is repeated", Fixed(&["guests/starting::REBOOT_RETRY"])),
         ("a running guest is recovered", Fixed(&["ledger::RUNNING_PERIOD"])),
