@@ -16,6 +16,7 @@ use ha_decider_core::{Incident, Phase};
 use super::downtime::Downtime;
 use super::first_fences::{Circumstances, FirstFences};
 use super::mix::{Fault, find_real_failure};
+use super::notice::Notice;
 use super::operator::{self, Operator};
 use super::oracle::Oracle;
 use super::power_offs::PowerOffs;
@@ -41,6 +42,7 @@ pub(super) struct Episode<'a> {
     faults: Vec<(Seconds, Fault)>,
     operator: Operator,
     oracle: Oracle,
+    notice: Notice,
     power_offs: PowerOffs,
     first_fences: FirstFences,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
@@ -69,6 +71,7 @@ impl<'a> Episode<'a> {
             faults,
             operator: Operator::default(),
             oracle: Oracle::default(),
+            notice: Notice::default(),
             power_offs: PowerOffs::default(),
             first_fences: FirstFences::default(),
             instances_of_failed_hosts,
@@ -109,6 +112,10 @@ impl<'a> Episode<'a> {
         self.world.tick(&mut self.trace);
         tally.steps += 1;
         self.oracle.observe(self.world);
+        for id in self.notice.observe(self.world, &self.trace) {
+            let problem = format!("Unnoticed: {id} has been down for six minutes");
+            tally.problem(problem, &self.trace);
+        }
         let circumstances = Circumstances {
             world: self.world,
             trace: &self.trace,
@@ -234,7 +241,6 @@ impl<'a> Episode<'a> {
         let is_known_to_operator = |id: &str| {
             self.oracle
                 .is_known_to_operator(self.world, &self.trace, id)
-                || self.oracle.is_invisible_to_decider(self.world, id)
         };
         let mut lines = operator::correct_guests(self.world, is_known_to_operator);
         lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));

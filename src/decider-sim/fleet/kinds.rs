@@ -473,4 +473,24 @@ pub(super) const KINDS: &[Kind] = &[
         "$GUEST spawn-stalls for 110",
         "+100 $GUEST target reboots $BOOT",
     ]),
+    // Guests that go down on a working host without a crash.
+    Kind::transient("destroyed domain", PerCloud(2)).script(&["$GUEST is-destroyed"]),
+    Kind::transient("undefined domain", PerCloud(1)).script(&["$GUEST is-undefined"]),
+    Kind::transient("paused guest", PerCloud(2)).script(&["$GUEST is-paused"]),
+    Kind::transient("hung QEMU", PerCloud(1)).script(&["$GUEST hangs"]),
+    Kind::transient("hard reboot that hangs", PerCloud(2)).script(&["$GUEST reboot-hangs"]),
+    Kind::transient("guest that vanishes while no decider runs", PerCloud(1)).script(&[
+        "c1,c2 isolated for 2000",
+        "+10 $GUEST is-undefined",
+    ]),
+    Kind::transient("loss of storage without the agent", PerCloud(1)).script(&[
+        "$HOST agent-crashed for 900",
+        "+60 $HOST storage-cut for 600",
+    ]),
+    Kind::transient("reset loop", PerCloud(1)).script(&[
+        "$HOST resets 90",
+        "+110 $HOST resets 90",
+        "+220 $HOST resets 90",
+        "+330 $HOST resets 90",
+    ]),
 ];

@@ -13,6 +13,7 @@ mod first_fences;
 mod history;
 mod kinds;
 mod mix;
+mod notice;
 mod operator;
 mod oracle;
 mod power_offs;

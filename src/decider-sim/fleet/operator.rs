@@ -251,7 +251,12 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
         lines.push(format!("{id} admin-reconnects"));
     }
     for id in &down {
-        if cloud.hosts_running(id).is_empty() {
+        let instance = &cloud.nova.instances[*id];
+        if instance.has_task("reboot_started_hard") {
+            lines.push(format!("{id} admin-resets-state"));
+        }
+        let is_stuck = cloud.machines[instance.host()].is_stuck(id);
+        if cloud.hosts_running(id).is_empty() || is_stuck {
             lines.push(format!("{id} admin-reboots"));
         }
     }

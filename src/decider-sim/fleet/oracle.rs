@@ -5,16 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::CRASH_AGE_MAX;
-
-use crate::world::faults::{CloudFault, HostFault};
-use crate::world::machine::Machine;
+use crate::world::World;
+use crate::world::faults::HostFault;
 use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
-use crate::world::{World, seconds};
-
-/// How many seconds a working decider may take to notice that a guest has crashed.
-const NOTICE_TIME: u32 = 10;
 
 /// What the judgement needs to remember about the episode so far.
 #[derive(Debug, Default)]
@@ -23,20 +17,6 @@ pub(super) struct Oracle {
     past_hosts: BTreeMap<String, BTreeSet<String>>,
     /// The hosts that have been in maintenance during the episode.
     hosts_in_maintenance: BTreeSet<String>,
-    /// By instance, the crashes that happened while no decider could see their host.
-    crashes_in_outages: BTreeMap<String, CrashInOutage>,
-    /// The instances whose crash had left no trace by the time that a decider could look.
-    undetectable_crashes: BTreeSet<String>,
-    /// The strays (guests that run on another host than Nova records) that an agent has reported as running.
-    reported_strays: BTreeSet<String>,
-}
-
-/// A guest's crash during an outage of the decider or its evidence. The decider may never get the chance to notice it.
-#[derive(Debug)]
-struct CrashInOutage {
-    host: String,
-    /// For how many seconds a decider could see the host since.
-    visible_for: u32,
 }
 
 impl Oracle {
@@ -55,69 +35,10 @@ impl Oracle {
                 self.hosts_in_maintenance.insert(host.clone());
             }
         }
-        self.find_undetectable_crashes(world);
-        self.note_crashes_in_outages(world);
-        self.find_reported_strays(world);
-    }
-
-    fn find_reported_strays(&mut self, world: &World) {
-        for id in &world.auditor.strays {
-            let hosts = world.cloud.hosts_running(id);
-            let reports = world.cloud.collector.reports_of(id);
-            if reports
-                .iter()
-                .any(|guest| guest.is_active() && hosts.contains(&guest.host.as_str()))
-            {
-                self.reported_strays.insert(id.clone());
-            }
-        }
     }
 
     pub(super) fn was_in_maintenance(&self, host: &str) -> bool {
         self.hosts_in_maintenance.contains(host)
-    }
-
-    /// Counts the seconds in which a decider could see each crash. If the traces of the crash vanish before there
-    /// were enough such seconds, the decider is not to blame for missing it.
-    fn find_undetectable_crashes(&mut self, world: &World) {
-        let cloud = &world.cloud;
-        for (id, crash) in &mut self.crashes_in_outages {
-            let machine = &cloud.machines[&crash.host];
-            if can_decider_see(world, machine) {
-                crash.visible_for += 1;
-            }
-            let crashed_at = machine.crashed.get(id);
-            let has_moved = cloud
-                .nova
-                .host_of(id)
-                .is_some_and(|home| home != crash.host);
-            let is_too_old = crashed_at.is_some_and(|at| cloud.now - at > seconds(CRASH_AGE_MAX));
-            let have_traces_vanished = has_moved || is_too_old || !machine.runs_daemons();
-            if have_traces_vanished && crash.visible_for < NOTICE_TIME {
-                self.undetectable_crashes.insert(id.clone());
-            }
-        }
-        self.crashes_in_outages
-            .retain(|id, crash| cloud.machines[&crash.host].crashed.contains_key(id));
-    }
-
-    /// Starts following the recent crashes on hosts that no decider can see now. The decider has had its chance to
-    /// notice any other crash.
-    fn note_crashes_in_outages(&mut self, world: &World) {
-        for (host, machine) in &world.cloud.machines {
-            if machine.crashed.is_empty() || can_decider_see(world, machine) {
-                continue;
-            }
-            for (id, at) in &machine.crashed {
-                if world.now() - at < NOTICE_TIME.into() {
-                    let crash = CrashInOutage {
-                        host: host.clone(),
-                        visible_for: 0,
-                    };
-                    self.crashes_in_outages.entry(id.clone()).or_insert(crash);
-                }
-            }
-        }
     }
 
     /// The instances that should work on the host that Nova records, but do not.
@@ -127,6 +48,7 @@ impl Oracle {
             let machine = &cloud.machines[instance.host()];
             let works = machine.is_working()
                 && machine.may_run(id)
+                && !machine.is_stuck(id)
                 && instance.has_network_on(instance.host());
             (instance.owner.intent == Intent::Runs && !works).then_some(id)
         })
@@ -147,9 +69,7 @@ impl Oracle {
     pub(super) fn find_problem(&self, world: &World, trace: &Trace) -> Option<String> {
         let is_unnoticed = |id: &str| !self.is_known_to_operator(world, trace, id);
         for id in Self::down(world) {
-            let is_excused =
-                self.is_invisible_to_decider(world, id) || works_on_any_host(world, id);
-            if !is_excused && is_unnoticed(id) {
+            if !works_on_any_host(world, id) && is_unnoticed(id) {
                 return Some(format!(
                     "Unnoticed: {id} is down, and no operator is called"
                 ));
@@ -166,13 +86,6 @@ impl Oracle {
             }
         }
         None
-    }
-
-    /// Whether no decider could see the guest crash, or no agent has seen it run as a stray. Only its owner notices.
-    pub(super) fn is_invisible_to_decider(&self, world: &World, id: &str) -> bool {
-        let is_unreported_stray =
-            world.auditor.strays.contains(id) && !self.reported_strays.contains(id);
-        self.undetectable_crashes.contains(id) || is_unreported_stray
     }
 
     /// Whether an operator knows that the instance needs attention.
@@ -208,25 +121,14 @@ fn has_alarm(world: &World, id: &str) -> bool {
     alarms.any(|alarm| alarm.ledger.contains_key(id))
 }
 
-/// Whether a decider works now, and would learn at once of a guest's crash on this host.
-fn can_decider_see(world: &World, machine: &Machine) -> bool {
-    let outages = [
-        CloudFault::CollectorDown,
-        CloudFault::DatabaseDown,
-        CloudFault::CommitsFail,
-        CloudFault::EvidenceLags,
-    ];
-    let can_work = !world.cloud.faults.has_any(&outages) && world.leader().is_some();
-    can_work && machine.sends_readings() && !machine.faults.has(HostFault::LosesEvents)
-}
-
 /// Whether the instance's guest runs on a working host. On the host that Nova records, it must also have its network.
 fn works_on_any_host(world: &World, id: &str) -> bool {
     let cloud = &world.cloud;
     let instance = &cloud.nova.instances[id];
     cloud.hosts_running(id).into_iter().any(|host| {
         let lacks_network = instance.host() == host && !instance.has_network_on(host);
-        cloud.machines[host].is_working() && !lacks_network
+        let machine = &cloud.machines[host];
+        machine.is_working() && !machine.is_stuck(id) && !lacks_network
     })
 }
 

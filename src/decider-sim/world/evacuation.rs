@@ -521,7 +521,7 @@ fn wait_for_ports(job: &mut Evacuation, machine: &mut Machine) -> Progress {
 }
 
 impl Instance {
-    pub(super) fn has_task(&self, task: &str) -> bool {
+    pub(crate) fn has_task(&self, task: &str) -> bool {
         self.server.task_state.as_deref() == Some(task)
     }
 

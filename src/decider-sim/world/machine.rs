@@ -106,6 +106,10 @@ pub struct Machine {
     pub incoming: BTreeSet<String>,
     /// When each guest that is down because of a crash went down.
     pub crashed: BTreeMap<String, Seconds>,
+    /// The guests whose QEMU hangs, although libvirt has them as running.
+    pub(crate) hung_guests: BTreeSet<String>,
+    /// The guests that the agent has seen shut down from inside.
+    pub(crate) halted: BTreeSet<String>,
     /// Whether the decider has put the host into maintenance at the end of a drain, as opposed to an operator.
     pub is_drained: bool,
     /// Whether the host is a member of Nova's broker.
@@ -167,6 +171,8 @@ impl Machine {
             without_autostart: BTreeSet::new(),
             incoming: BTreeSet::new(),
             crashed: BTreeMap::new(),
+            hung_guests: BTreeSet::new(),
+            halted: BTreeSet::new(),
             is_drained: false,
             runs_broker: false,
             is_nova_compute_starting: false,
@@ -302,6 +308,24 @@ impl Machine {
             && !self.incoming.contains(instance)
     }
 
+    /// Whether the guest's CPUs run, and it has no I/O errors.
+    pub(crate) fn executes(&self, instance: &str) -> bool {
+        self.guests.get(instance) == Some(&GuestState::Running)
+            && !self.hung_guests.contains(instance)
+    }
+
+    /// Whether the guest is paused, or its QEMU hangs.
+    pub(crate) fn is_stuck(&self, instance: &str) -> bool {
+        self.guests.get(instance) == Some(&GuestState::Paused)
+            || self.hung_guests.contains(instance)
+    }
+
+    /// Stops a guest at its own request.
+    pub(super) fn shut_down_from_inside(&mut self, instance: &str) {
+        self.guests.insert(instance.to_owned(), GuestState::Stopped);
+        self.halted.insert(instance.to_owned());
+    }
+
     pub(crate) fn starts_on_boot(&self, instance: &str) -> bool {
         self.faults.has(GuestsStartOnBoot)
             && self.guests.contains_key(instance)
@@ -319,6 +343,8 @@ impl Machine {
     pub(crate) fn halt(&mut self, next: Run) {
         self.run = next;
         self.crashed.clear();
+        self.hung_guests.clear();
+        self.halted.clear();
         for id in std::mem::take(&mut self.incoming) {
             self.guests.remove(&id);
         }
@@ -348,6 +374,12 @@ impl Machine {
         // A guest counts as crashed only while its domain stays stopped.
         self.crashed
             .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
+        self.hung_guests
+            .retain(|id| self.guests.get(id) == Some(&GuestState::Running));
+        // Only the agent's process remembers who has asked for a shutdown.
+        let has_agent = !self.faults.has_any(&[AgentCrashed, AgentStopped]);
+        self.halted
+            .retain(|id| has_agent && self.guests.get(id) == Some(&GuestState::Stopped));
         self.advance_boot(now)
     }
 

@@ -136,6 +136,7 @@ impl Instance {
             .guests
             .insert(self.server.id.clone(), GuestState::Running);
         machine.crashed.remove(&self.server.id);
+        machine.hung_guests.remove(&self.server.id);
         self.server.vm_state = "active".to_owned();
         self.server.is_stopped_by_user = None;
         self.server.is_last_request_delete = false;

@@ -117,8 +117,10 @@ impl Nova {
     pub(super) fn try_owner_verb(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
         let instance = &self.instances[id];
         let machine = machines.get_mut(instance.host()).unwrap();
-        let is_running =
-            instance.is_idle_in("active") && machine.may_run(id) && machine.is_working();
+        let is_running = instance.is_idle_in("active")
+            && machine.may_run(id)
+            && !machine.is_stuck(id)
+            && machine.is_working();
         match verb {
             "owner-stops" => self.stop_as_owner(id, machine),
             "owner-starts" => self.start_as_owner(id),
@@ -131,6 +133,11 @@ impl Nova {
             "is-killed" => {
                 if is_running {
                     self.crash_guest(id, machine);
+                }
+            }
+            "is-destroyed" | "is-undefined" | "is-paused" | "hangs" | "reboot-hangs" => {
+                if is_running {
+                    self.disable_guest(id, verb, machine);
                 }
             }
             "owner-resizes" | "admin-migrates" => {
@@ -201,7 +208,7 @@ impl Nova {
             None => machine.troubled_at,
         };
         if self.now - working_since > UPTIME_MIN {
-            machine.guests.insert(id.to_owned(), GuestState::Stopped);
+            machine.shut_down_from_inside(id);
             owner.intent = Intent::Off;
             owner.down_since = Some(self.now);
         }
@@ -217,6 +224,24 @@ impl Nova {
             machine.guests.insert(id.to_owned(), GuestState::Stopped);
             machine.crashed.insert(id.to_owned(), now);
             owner.down_since = Some(now);
+        }
+    }
+
+    /// Takes a running guest down in one of the ways that are no crash, and that its owner does not want.
+    fn disable_guest(&mut self, id: &str, verb: &str, machine: &mut Machine) {
+        let instance = self.instances.get_mut(id).unwrap();
+        match verb {
+            "is-destroyed" => {
+                machine.guests.insert(id.to_owned(), GuestState::Stopped);
+                instance.owner.down_since = Some(self.now);
+            }
+            "is-undefined" => drop(machine.guests.remove(id)),
+            "is-paused" => drop(machine.guests.insert(id.to_owned(), GuestState::Paused)),
+            "hangs" => drop(machine.hung_guests.insert(id.to_owned())),
+            _ => {
+                machine.guests.insert(id.to_owned(), GuestState::Stopped);
+                instance.server.task_state = Some("reboot_started_hard".to_owned());
+            }
         }
     }
 
