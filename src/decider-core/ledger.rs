@@ -29,7 +29,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, Timer,
-    seconds,
+    VmState, seconds,
 };
 
 /// How long an agent must have seen a guest running before its start counts as successful.
@@ -166,7 +166,7 @@ fn runs_elsewhere(timer: Timer, server: &Server, host_instances: HostInstances<'
             && (host_instances.has_migrated(server)
                 || timer.observed_for(guest.since) >= RUNNING_PERIOD)
     };
-    let is_active = server.vm_state == "active" && server.task_state.is_none();
+    let is_active = server.vm_state == VmState::Active && server.task_state.is_none();
     is_active
         && !host_instances.is_here(server)
         && host_instances
@@ -220,7 +220,7 @@ impl Entry {
     /// state is `stopped`. So a guest that should not run gets the goal `stop`, and for any other the evacuation counts
     /// as its start.
     pub(crate) fn note_evacuation(&mut self, server: &Server, now: UtcTime) {
-        if server.vm_state == "stopped" {
+        if server.vm_state == VmState::Stopped {
             return;
         }
         match self.goal {

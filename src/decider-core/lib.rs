@@ -62,6 +62,7 @@ pub use self::data::connections::*;
 pub use self::data::explanation::*;
 pub use self::data::facts::*;
 use self::data::names::{name_list, short_list};
+pub use self::data::nova_states::{Task, VmState};
 pub use self::data::policy::{Mode, Policy};
 pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::data::queue::{Departure, QueueSearch, Queued};

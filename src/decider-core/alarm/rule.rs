@@ -9,7 +9,7 @@ use crate::memory::watch::{DownGuest, Trouble};
 use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::{
     CRASH_AGE_MAX, Crash, Guest, GuestList, GuestState, Host, HostRecord, INTERRUPTION_AGE_MAX,
-    Migration, Server, Service, Storage, Survey, Timer, between,
+    Migration, Server, Service, Storage, Survey, Timer, VmState, between,
 };
 
 /// What has been read about one host.
@@ -199,17 +199,19 @@ impl Evidence<'_> {
         if server.task_state.is_some() && !was_down {
             return false;
         }
-        let is_in_error = server.vm_state == "error";
+        let is_in_error = server.vm_state == VmState::Error;
         match guest {
             // The agent's readings are unusable, but nova-compute has found the guest down.
-            Some(guest) if guest.is_active() => !guest.is_current && server.vm_state == "stopped",
+            Some(guest) if guest.is_active() => {
+                !guest.is_current && server.vm_state == VmState::Stopped
+            }
             Some(guest) => is_in_error && self.has_stopped_recently(guest),
             None if !self.list.is_complete => was_down,
             // A failed move or rebuild removes the domain. An instance whose creation has failed never had one.
             None if is_in_error => {
                 was_down || self.is_recent(server.failed_at) || self.has_moved_recently(&server.id)
             }
-            None => matches!(server.vm_state.as_str(), "active" | "stopped"),
+            None => matches!(server.vm_state, VmState::Active | VmState::Stopped),
         }
     }
 

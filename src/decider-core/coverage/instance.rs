@@ -18,7 +18,7 @@ use crate::survey::disks;
 use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::{Exclusion, Fences, HostInstances};
 use crate::survey::obstacle::Obstacle;
-use crate::{Access, FenceImpact, Guest, Migration, Server};
+use crate::{Access, FenceImpact, Guest, Migration, Server, VmState};
 
 /// An instance and the findings about it.
 pub(super) struct CheckedInstance<'a> {
@@ -335,7 +335,7 @@ fn autostart_finding(server: &Server, host_instances: HostInstances<'_>) -> Opti
 /// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.
 fn never_started_finding(workload: &Workload) -> Option<Finding> {
     let message = "Nova does not evacuate an instance that has never started";
-    let never_launched = !workload.has_launched && workload.server.vm_state != "building";
+    let never_launched = !workload.has_launched && workload.server.vm_state != VmState::Building;
     never_launched.then(|| Reason::InstanceState.because(message))
 }
 

@@ -1,7 +1,5 @@
 //! Defines the records of Nova and libvirt that decisions use.
 //!
-//! Nova's states stay text, so that an unrecognised value is treated as unknown instead of failing a listing.
-//!
 //! A [`Server`] is Nova's record of an instance, and a [`Guest`] is what an agent sees of it in libvirt. An instance is
 //! *traced* if its action history, Nova's log of the requests for it, is read too. Some fields are set only then.
 
@@ -11,6 +9,7 @@ use ha_model::{HostNames, Resolved, UtcTime};
 use serde::{Deserialize, Serialize};
 
 use super::codes::codes;
+use super::nova_states::{Task, VmState};
 
 /// The prefixes of `nova_storage` entries that denote shared storage.
 const SHARED_STORES: [&str; 4] = ["rbd:", "nfs:", "cephfs:", "glusterfs:"];
@@ -124,9 +123,8 @@ pub struct Server {
     pub name: String,
     /// The name of the instance's host in Nova.
     pub host: Option<String>,
-    /// `OS-EXT-STS:vm_state`, such as `active`, `stopped` or `error`.
-    pub vm_state: String,
-    pub task_state: Option<String>,
+    pub vm_state: VmState,
+    pub task_state: Option<Task>,
     pub metadata: BTreeMap<String, String>,
     /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
     pub evacuation_started_at: Option<UtcTime>,

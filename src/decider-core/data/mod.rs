@@ -12,6 +12,7 @@ pub(super) mod connections;
 pub(super) mod explanation;
 pub(super) mod facts;
 pub(super) mod names;
+pub(super) mod nova_states;
 pub(super) mod policy;
 pub(super) mod preflight;
 pub(super) mod queue;

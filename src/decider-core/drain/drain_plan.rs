@@ -16,7 +16,7 @@ use crate::survey::sampling;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, DrainProspect, DrainReport, Guest, InstanceState as State, Preflight, Resources, Right,
-    Server, Timer, seconds,
+    Server, Timer, VmState, seconds,
 };
 
 /// Maximum age of the listings and tests on which a plan is based.
@@ -187,16 +187,17 @@ impl HostInstances<'_> {
     /// Returns `planned` for an instance to move, `opted_out` for one that may stay because it does not run, and
     /// `ineligible` for one that cannot move.
     pub(crate) fn drain_outcome(self, server: &Server, moves_stopped: bool) -> Change {
-        let state = server.vm_state.as_str();
+        let state = &server.vm_state;
         let can_migrate_live =
-            matches!(state, "active" | "paused" | "building") || server.is_starting();
+            matches!(state, VmState::Active | VmState::Paused | VmState::Building)
+                || server.is_starting();
         if !can_migrate_live {
             // A guest that runs despite its state in Nova, such as `error`, can neither move nor stay.
             if self.own_guest(&server.id).is_some_and(Guest::is_active) {
                 let why = format!("Nova does not live-migrate an instance in state {state}");
                 return Change::with_detail(State::Ineligible, why);
             }
-            let migrates_cold = state == "stopped" && moves_stopped;
+            let migrates_cold = *state == VmState::Stopped && moves_stopped;
             if !migrates_cold {
                 return Change::with_detail(State::OptedOut, format!("it stays, in state {state}"));
             }

@@ -23,7 +23,7 @@ use crate::host::{observing, wanted};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, BLOCKED_MAX, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode,
-    NeedCode, Phase, ROUTINE_INTERVAL, Verdict, name_list,
+    NeedCode, Phase, ROUTINE_INTERVAL, Verdict, VmState, name_list,
 };
 
 /// The reason that is reported if `would_exceed_limit` holds.
@@ -312,7 +312,7 @@ fn report_starts_on_down_host(turn: &mut Turn<'_>, incident: &Incident) {
     };
     let names: Vec<&str> = host_instances
         .residents()
-        .filter(|server| server.is_starting() || server.vm_state == "active")
+        .filter(|server| server.is_starting() || server.vm_state == VmState::Active)
         .map(|server| server.name.as_str())
         .collect();
     if !names.is_empty() {

@@ -31,7 +31,7 @@ use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, BLOCKED_MAX, Guest, Hold, Incident, Instance, InstanceState as State, Migration,
-    NeedCode, Phase, Server, Timer, name_list, retry_pause, seconds,
+    NeedCode, Phase, Server, Task, Timer, VmState, name_list, retry_pause, seconds,
 };
 
 /// Maximum number of retries of a failed migration.
@@ -240,11 +240,11 @@ fn update_and_confirm_migrations(
         if has_left {
             // Confirm only the drain's own cold migration, and never an owner's resize.
             let is_own_cold_migration = instance.is_in_flight() && instance.is_cold;
-            if is_own_cold_migration && server.vm_state == "resized" {
+            if is_own_cold_migration && server.vm_state == VmState::Resized {
                 to_confirm.push(id.clone());
             }
             let is_own_live_migration = instance.is_in_flight() && !instance.is_cold;
-            let has_guest = matches!(server.vm_state.as_str(), "active" | "paused");
+            let has_guest = matches!(server.vm_state, VmState::Active | VmState::Paused);
             if is_own_live_migration
                 && has_guest
                 && !connections::reconnect_after_live_migration(turn, server, host_instances)
@@ -275,14 +275,16 @@ impl Instance {
     /// For an instance that Nova has on another host, records that host and returns the new state. Returns None while
     /// Nova is still working on it.
     fn record_arrival(&mut self, server: &Server) -> Option<Change> {
-        let awaits_confirmation = self.is_cold && server.vm_state == "resized";
+        let awaits_confirmation = self.is_cold && server.vm_state == VmState::Resized;
         if server.task_state.is_some() || awaits_confirmation {
             return None;
         }
         self.destination.clone_from(&server.host);
         let host = server.host.as_deref().unwrap_or_default();
-        Some(match server.vm_state.as_str() {
-            "error" => Change::with_detail(State::Failed, format!("it is in error on {host}")),
+        Some(match server.vm_state {
+            VmState::Error => {
+                Change::with_detail(State::Failed, format!("it is in error on {host}"))
+            }
             _ => Change::with_detail(State::Migrated, format!("on {host}")),
         })
     }
@@ -418,13 +420,12 @@ fn reason_not_to_migrate(
     host_instances: HostInstances<'_>,
     timer: Timer,
 ) -> Option<String> {
-    let task = server.task();
-    if task.is_empty() {
+    let Some(task) = &server.task_state else {
         return blocker(server, host_instances, Some(timer.now));
-    }
+    };
     let has_open_migration = host_instances.open_migrations(server).next().is_some();
     let is_left_over_from_failure =
-        task == "migrating" && instance.failures > 0 && !has_open_migration;
+        *task == Task::Migrating && instance.failures > 0 && !has_open_migration;
     if is_left_over_from_failure {
         let id = &server.id;
         return Some(format!(
@@ -450,7 +451,7 @@ fn request_migration(
     if instance.hold.is_some() {
         return false;
     }
-    let is_live = server.vm_state != "stopped";
+    let is_live = server.vm_state != VmState::Stopped;
     let survey = turn.memory.reads.last_survey();
     let is_just_surveyed =
         survey.is_some_and(|survey| turn.timer.age(survey.at) < COLD_SURVEY_AGE_MAX);

@@ -19,7 +19,7 @@ use crate::turn::NOVA_AGE_MAX;
 use crate::turn::Turn;
 use crate::{
     Action, Attachment, AttachmentState, ConnectionQuery, Connections, FailureKind, Goal, Incident,
-    Instance, InstanceState, Lookup, Migration, Phase, Port, Server, backoff,
+    Instance, InstanceState, Lookup, Migration, Phase, Port, Server, Task, VmState, backoff,
 };
 
 /// Maximum number of instances in one read, which requests them all at once. The others follow in later ones.
@@ -222,7 +222,7 @@ pub(crate) fn prepare_start(
     // When the old host boots, Nova marks its open evacuations as completed, so the migration records may not show that
     // one was interrupted. Any instance in error is therefore checked too.
     let may_have_moved =
-        server.vm_state == "error" || host_instances.has_touched_another_host(server);
+        server.vm_state == VmState::Error || host_instances.has_touched_another_host(server);
     if !server.has_connections() || !may_have_moved {
         return Check::Connected;
     }
@@ -274,7 +274,7 @@ pub(crate) fn can_start_at_home(turn: &Turn<'_>, id: &str) -> bool {
         return true;
     };
     // The request that waits in the host's queue connects the ports and volumes itself.
-    let awaits_resize = server.task() == "resize_migrated";
+    let awaits_resize = server.task_state == Some(Task::ResizeMigrated);
     if awaits_resize
         || !server.has_connections()
         || !host_instances.has_touched_another_host(server)
@@ -528,7 +528,7 @@ fn are_volumes_in_doubt(
     let mut moves = host_instances.unfinished_moves(&server.id);
     let has_failed_on_a_target =
         moves.any(|migration| migration.is_evacuation() && !migration.is_unclaimed());
-    are_attachments_hidden && has_failed_on_a_target && server.vm_state == "error"
+    are_attachments_hidden && has_failed_on_a_target && server.vm_state == VmState::Error
 }
 
 /// The latest reading of the instance's ports and volumes, however old it is.

@@ -12,7 +12,9 @@ use crate::data::timer::after;
 use crate::survey::copies::CLOCK_SKEW_MAX;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Excuse, Guest, GuestState, Incident, InstanceState, Migration, Server, between};
+use crate::{
+    Excuse, Guest, GuestState, Incident, InstanceState, Migration, Server, VmState, between,
+};
 
 /// A migration ID below all real ones, for an instance of which no evacuation was abandoned.
 const NONE_ABANDONED: u64 = 0;
@@ -166,12 +168,12 @@ fn has_stayed_on_source(
     let Some(guest) = host_instances.guest_on_nova_host(server) else {
         return false;
     };
-    let runs_on_source = server.vm_state == "active" && guest.state == GuestState::Running;
+    let runs_on_source = server.vm_state == VmState::Active && guest.state == GuestState::Running;
     let has_run_since_migration = match (migration.updated_at, guest.ran_until) {
         (Some(ended_at), Some(ran_until)) => between(ended_at, ran_until) > CLOCK_SKEW_MAX,
         _ => false,
     };
-    runs_on_source || (has_run_since_migration && server.vm_state != "error")
+    runs_on_source || (has_run_since_migration && server.vm_state != VmState::Error)
 }
 
 /// Like [`objection`] for an instance of a fenced host.
@@ -241,7 +243,7 @@ fn unfinished_work(
     // task then does not show that Nova is at work.
     let is_rebuilding = server.is_rebuilding() && !open_migrations().any(is_abandoned);
     if is_rebuilding || server.is_deleting() {
-        return Some(format!("its task state is {}", server.task()));
+        return Some(format!("its task state is {}", server.task_name()));
     }
     None
 }

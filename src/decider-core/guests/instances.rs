@@ -36,7 +36,7 @@ use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Goal, Guest, Hold, Incident, Instance, InstanceState as State,
-    Migration, Phase, Server, WAIT_MAX, between, retry_pause, seconds,
+    Migration, Phase, Server, VmState, WAIT_MAX, between, retry_pause, seconds,
 };
 
 /// A request counts as lost after this long without progress. The value is twice Nova's scheduler timeout.
@@ -368,7 +368,7 @@ impl Instance {
         if matches!(self.state, State::Recovered | State::Deleted) {
             return None;
         }
-        if server.vm_state == "soft-delete" {
+        if server.vm_state == VmState::SoftDeleted {
             return Some(Change::to(State::Deleted));
         }
         match self.state {

@@ -25,7 +25,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Action, Entry, Guest, Host, Incident, Instance, InstanceState as State, Migration, Rebuild,
-    Server, between,
+    Server, VmState, between,
 };
 
 /// Where the next request may send an instance.
@@ -225,7 +225,7 @@ pub(crate) fn describe_late_launch(
     if !instance.was_reset {
         return None;
     }
-    if server.vm_state == "error" && server.open_rebuilds.is_none() {
+    if server.vm_state == VmState::Error && server.open_rebuilds.is_none() {
         return Some("Nova has not shown what has become of its lost evacuation".to_owned());
     }
     let host = hosts_that_may_launch(turn, server, instance, host_instances).pop_first()?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::connections;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Incident, Instance, LastRequest, Phase, Server, between, seconds};
+use crate::{Action, Incident, Instance, LastRequest, Phase, Server, VmState, between, seconds};
 
 /// How often the decider tries to clear a task. A guest that cannot start because of it is escalated.
 const ATTEMPTS_MAX: u32 = 3;
@@ -67,7 +67,7 @@ pub(crate) fn clear_tasks(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 fn may_have_lost_task(server: &Server, host_instances: HostInstances<'_>) -> bool {
     let is_moving = host_instances.open_migrations(server).next().is_some()
         && host_instances.unfinished_resize(server).is_none();
-    let is_left_to_nova = is_moving || server.is_deleting() || server.vm_state == "building";
+    let is_left_to_nova = is_moving || server.is_deleting() || server.vm_state == VmState::Building;
     server.task_state.is_some() && !is_left_to_nova && !server.has_stale_task()
 }
 
@@ -103,7 +103,7 @@ fn clear_task(
     if has_reported && has_waited && !may_yet_resize {
         let what = format!(
             "clearing the task {} of {}, whose request was lost",
-            server.task(),
+            server.task_name(),
             server.label()
         );
         turn.send_effect_with_retries(action, &what);

@@ -14,7 +14,7 @@ use crate::memory::targets::{GuestStorage, Target};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
-    Entry, Host, Incident, Instance, ROUTINE_INTERVAL, Resources, Server, Storage, seconds,
+    Entry, Host, Incident, Instance, ROUTINE_INTERVAL, Resources, Server, Storage, VmState, seconds,
 };
 
 /// How long Nova may still schedule to a dead host: its default `service_down_time`, and the age of a listing.
@@ -213,7 +213,7 @@ pub(crate) fn choose_destination(
     let bad = find_bad_targets(turn, id, host_instances);
 
     let is_naming_harmless =
-        instance.errors == 0 && instance.refusals == 0 && server.vm_state != "stopped";
+        instance.errors == 0 && instance.refusals == 0 && server.vm_state != VmState::Stopped;
     let unwanted = if bad.has_long_unfit_target {
         // The scheduler might choose that target again and again, so a host has to be named.
         Unwanted {

@@ -20,7 +20,7 @@ use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Incident, Instance, InstanceState as State,
-    Mode, NeedCode, Phase, Server, Timer, backoff, between, name_list, seconds,
+    Mode, NeedCode, Phase, Server, Timer, VmState, backoff, between, name_list, seconds,
 };
 
 /// If a guest has run for this long since its start and its host's return, and then stops without a crash, its owner is
@@ -197,7 +197,8 @@ pub(super) fn reconcile(
         if will_keep_running {
             return confirm_running(turn, server, guest, host_instances, entry);
         }
-        if server.vm_state != "error" && was_shut_down_before_takeover(turn, incident, guest, entry)
+        if server.vm_state != VmState::Error
+            && was_shut_down_before_takeover(turn, incident, guest, entry)
         {
             let message = format!("{} has run and was shut down", server.label());
             turn.journal(EventKind::Instance, message);
@@ -302,7 +303,7 @@ fn list_names(problems: &[Problem<'_>]) -> String {
 /// Whether Nova has the instance as `stopped`, although its guest has been active for `RUNNING_PERIOD`. A shorter
 /// disagreement is normal, since the guest is active before Nova has recorded its start.
 fn is_marked_stopped(timer: Timer, server: &Server, guest: &Guest) -> bool {
-    server.vm_state == "stopped" && timer.age(guest.since) >= RUNNING_PERIOD
+    server.vm_state == VmState::Stopped && timer.age(guest.since) >= RUNNING_PERIOD
 }
 
 /// Ends the entry of a guest that is active, once it has run for long enough and is usable.
@@ -352,7 +353,7 @@ fn track_running_period(
         entry.io_error_at = Some(guest.since);
     }
     // A guest that is paused on purpose, according to Nova, is as it should be.
-    let is_working = guest.state == GuestState::Running || server.vm_state == "paused";
+    let is_working = guest.state == GuestState::Running || server.vm_state == VmState::Paused;
     // A guest that has had I/O errors counts as working only after it was restarted. The errors may have ended only
     // because the guest stopped trying to write.
     if entry.has_had_io_errors(guest) {
@@ -416,7 +417,7 @@ fn stop_guest(
         entry.set(Goal::Start, turn.timer.now);
         return Progress::Reached;
     }
-    if server.vm_state == "stopped" {
+    if server.vm_state == VmState::Stopped {
         entry.set(Goal::Off, turn.timer.now);
         return Progress::Reached;
     }
@@ -442,7 +443,7 @@ fn leave_stopped(
     let is_approved = true;
     match connections::prepare_start(turn, server, host_instances, is_approved) {
         Check::Pending => return Progress::Checking,
-        Check::Disconnected(why) if server.vm_state == "error" => {
+        Check::Disconnected(why) if server.vm_state == VmState::Error => {
             return Progress::Disconnected(why);
         }
         Check::Connected | Check::Unchecked(_) | Check::Disconnected(_) => {}

@@ -19,7 +19,7 @@ use crate::turn::NOVA_AGE_MAX;
 use crate::turn::Turn;
 use crate::{
     Action, Entry, Goal, Guest, Incident, Mode, RETRY_PAUSE_MAX, Right, Server, Storage, Timer,
-    seconds,
+    VmState, seconds,
 };
 
 /// How long a guest may be reported as stopped during or after its launch, which redefines the domain.
@@ -119,7 +119,7 @@ fn clear_stale_task(
     let action = Action::ResetState {
         instance: server.id.clone(),
     };
-    let task = server.task();
+    let task = server.task_name();
     let what = format!("clearing the stale task {task} of {}", server.label());
     turn.send_effect_with_retries(action, &what);
     Progress::Blocked(format!("a failed request has left its task at {task}"))
@@ -305,7 +305,10 @@ fn objection_unless_approved(
     // If an evacuated guest has stopped and is in error, a migration from its new host may have failed, and have left
     // it running on a third host. The guard cannot rule that out: it accepts any list of guests from after this
     // incident's fence, and such a list may be older than that migration.
-    if !is_here && server.vm_state == "error" && guest.has_run_and_stopped_without_crash(entry) {
+    if !is_here
+        && server.vm_state == VmState::Error
+        && guest.has_run_and_stopped_without_crash(entry)
+    {
         let why = "it has stopped on its new host and is in error; a failed migration may have left it running elsewhere";
         return Some(Progress::Stuck(why.to_owned()));
     }
@@ -392,12 +395,12 @@ fn choose_action(
     guest: &DownGuest<'_>,
 ) -> Result<Action, Progress> {
     let instance = server.id.clone();
-    let state = server.vm_state.as_str();
-    if state == "stopped" {
+    let state = &server.vm_state;
+    if *state == VmState::Stopped {
         return Ok(Action::Start { instance });
     }
-    let has_crashed_unnoticed = state == "active" && guest.has_crashed;
-    if state == "error" || has_crashed_unnoticed {
+    let has_crashed_unnoticed = *state == VmState::Active && guest.has_crashed;
+    if *state == VmState::Error || has_crashed_unnoticed {
         check_reboot_rights(turn, server, host_instances)?;
         return Ok(Action::Reboot { instance });
     }
@@ -405,7 +408,7 @@ fn choose_action(
     // Nova still has the instance as active, for example, and accepts a plain start only once it has noticed that the
     // guest is down. That can take ten minutes, so the first start on the guest's own host is a hard reboot.
     let is_first_start_here = entry.started_at.is_none() && host_instances.is_here(server);
-    if state == "active" && is_first_start_here {
+    if *state == VmState::Active && is_first_start_here {
         if !has_service_run_since_stop(turn, guest) {
             return Err(Progress::Waiting("nova-compute has not reported yet"));
         }

@@ -16,7 +16,7 @@ use crate::memory::requests::Finished;
 use crate::survey::host_instances::HostInstances;
 use crate::{
     Action, Case, Facts, Guest, Host, HostRecord, Phase, Sessions, State, StorageLevel, Timer,
-    seconds,
+    VmState, seconds,
 };
 
 /// How long a host is down before the sessions are read. Most failed hosts are fenced by then, and until then even a
@@ -133,7 +133,7 @@ fn is_timeout_worth_awaiting(case: &Case, host_instances: Option<HostInstances<'
 fn all_guests_need_sessions(record: &HostRecord, host_instances: HostInstances<'_>) -> bool {
     let are_all_reported = host_instances
         .residents()
-        .filter(|server| server.vm_state == "active")
+        .filter(|server| server.vm_state == VmState::Active)
         .all(|server| host_instances.own_guest(&server.id).is_some());
     are_all_reported
         && host_instances.own_guests().any(Guest::is_active)

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ha_model::{UtcTime, is_same_host};
 
 use super::host_instances::{Fences, HostInstances};
-use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, between, seconds};
+use crate::{FencedBy, Guest, Migration, Phase, Server, Verdict, VmState, between, seconds};
 
 /// How far Nova's clock may be behind the database's.
 pub(crate) const CLOCK_SKEW_MAX: Duration = seconds(30);
@@ -134,7 +134,7 @@ impl<'a> HostInstances<'a> {
     fn required_list_margin(self, migration: &Migration, destination: &str) -> Duration {
         let is_in_error = self
             .server(&migration.instance)
-            .is_some_and(|server| server.vm_state == "error");
+            .is_some_and(|server| server.vm_state == VmState::Error);
         let has_left_it_in_error =
             is_in_error && self.last_migration_of(&migration.instance) == Some(migration);
         let bmc_reports_off = self

@@ -19,7 +19,7 @@ use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Candidates, GuestStorage, Targets};
 use crate::{
     Access, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy, Preflight,
-    Prospect, Right, Samples, Server, Stored, Survey,
+    Prospect, Right, Samples, Server, Stored, Survey, Task, VmState,
 };
 
 const PRIORITY_KEY: &str = "ha_priority";
@@ -31,7 +31,7 @@ const INSTANCEHA_PRIORITY_DEFAULT: i64 = 500;
 const NEVER_STOP_KEY: &str = "ha_never_stop";
 
 /// The instance states in which Nova accepts an evacuation. It returns HTTP 409 for all other states.
-const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
+const EVACUABLE_STATES: [VmState; 3] = [VmState::Active, VmState::Stopped, VmState::Error];
 
 /// The benefit and cost of fencing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -262,7 +262,7 @@ impl<'a> HostInstances<'a> {
         if guest.is_some_and(|guest| guest.devices.has_share) {
             return Some(Obstacle::Share);
         }
-        let is_evacuable = EVACUABLE_STATES.contains(&server.vm_state.as_str());
+        let is_evacuable = EVACUABLE_STATES.contains(&server.vm_state);
         // The decider confirms a resize first.
         if !is_evacuable && !self.is_resized_until_confirmed(server) {
             return Some(Obstacle::State(server.vm_state.clone()));
@@ -507,9 +507,12 @@ impl Server {
         effective_priority(self) > effective_priority(other)
     }
 
-    /// The task state; empty without one.
-    pub(crate) fn task(&self) -> &str {
-        self.task_state.as_deref().unwrap_or_default()
+    /// The task state for a message; empty without one.
+    pub(crate) fn task_name(&self) -> String {
+        self.task_state
+            .clone()
+            .map(String::from)
+            .unwrap_or_default()
     }
 
     /// Names the instance in the journal.
@@ -518,7 +521,7 @@ impl Server {
     }
 
     pub fn is_rebuilding(&self) -> bool {
-        self.task().starts_with("rebuild")
+        self.task_state.as_ref().is_some_and(Task::is_rebuild)
     }
 
     /// Whether a failed request has left its task on the instance. Nova refuses a reboot until that task is cleared.
@@ -528,11 +531,11 @@ impl Server {
 
     /// Whether the instance is in error and has a task. Only its action history shows whether Nova is at work on it.
     pub(crate) fn is_busy_in_error(&self) -> bool {
-        self.vm_state == "error" && self.task_state.is_some()
+        self.vm_state == VmState::Error && self.task_state.is_some()
     }
 
     pub(crate) fn is_deleting(&self) -> bool {
-        self.task().ends_with("deleting")
+        matches!(self.task_state, Some(Task::Deleting | Task::SoftDeleting))
     }
 
     /// Whether the instance is marked `ha_never_stop`. Any value except a recognised "false" counts as set.

@@ -8,10 +8,19 @@ use ha_model::{UtcTime, is_same_host};
 
 use super::copies::CLOCK_SKEW_MAX;
 use super::host_instances::HostInstances;
-use crate::{CRASH_AGE_MAX, Entry, Guest, HostRecord, Incident, SHUTDOWN_SLACK, Server, between};
+use crate::{
+    CRASH_AGE_MAX, Entry, Guest, HostRecord, Incident, SHUTDOWN_SLACK, Server, Task, VmState,
+    between,
+};
 
 /// The states in which Nova expects no guest.
-const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
+const DORMANT_STATES: [VmState; 5] = [
+    VmState::Suspended,
+    VmState::Shelved,
+    VmState::ShelvedOffloaded,
+    VmState::SoftDeleted,
+    VmState::Deleted,
+];
 
 impl<'a> HostInstances<'a> {
     /// Whether the instance was running when its host failed at `failed_at`. A user's later stop is not considered.
@@ -24,7 +33,7 @@ impl<'a> HostInstances<'a> {
         failed_at: UtcTime,
         record: &HostRecord,
     ) -> bool {
-        if server.vm_state == "active" {
+        if server.vm_state == VmState::Active {
             return true;
         }
         let ran_according_to_agent = self.own_guest(&server.id).is_some_and(|guest| {
@@ -81,7 +90,7 @@ impl<'a> HostInstances<'a> {
                 .is_none_or(|last_ran_at| last_ran_at < earliest_migration_start)
         });
         self.is_host(migration.destination.as_deref())
-            && server.vm_state == "stopped"
+            && server.vm_state == VmState::Stopped
             && has_not_run_since
     }
 
@@ -90,7 +99,7 @@ impl<'a> HostInstances<'a> {
         if server.is_stopped_or_stopping() || server.is_unwanted() {
             return false;
         }
-        server.vm_state == "active"
+        server.vm_state == VmState::Active
             || self
                 .guests_of(&server.id)
                 .any(|guest| guest.is_current && guest.is_active())
@@ -99,7 +108,7 @@ impl<'a> HostInstances<'a> {
 
     /// Whether the instance is in error, and may run on the destination of a failed live migration.
     fn may_run_on_migration_target(self, server: &Server) -> bool {
-        if server.vm_state != "error" {
+        if server.vm_state != VmState::Error {
             return false;
         }
         // The guest may run on such a destination if that host has not listed its guests since, or if some host
@@ -166,12 +175,12 @@ fn are_within_shutdown_slack(first: UtcTime, second: UtcTime) -> bool {
 
 impl Server {
     pub(crate) fn is_stopped_or_stopping(&self) -> bool {
-        self.vm_state == "stopped" || self.task() == "powering-off"
+        self.vm_state == VmState::Stopped || self.task_state == Some(Task::PoweringOff)
     }
 
     /// Whether a user has ordered a start, a resume or a reboot that Nova has not completed.
     pub fn is_starting(&self) -> bool {
-        matches!(self.task(), "powering-on" | "resuming") || self.task().starts_with("reboot")
+        self.task_state.as_ref().is_some_and(Task::starts_guest)
     }
 
     /// Whether a user has stopped, deleted, suspended or shelved the instance. Nova also stops an instance when its
@@ -184,7 +193,7 @@ impl Server {
             self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
         // A delete that fails leaves the instance in error, possibly without its ports or disks.
         let has_failed_delete = self.is_idle_in_error() && self.is_last_request_delete;
-        let is_dormant = DORMANT_STATES.contains(&self.vm_state.as_str());
+        let is_dormant = DORMANT_STATES.contains(&self.vm_state);
         is_stopped_by_user || self.is_deleting() || has_failed_delete || is_dormant
     }
 }

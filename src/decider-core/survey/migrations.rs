@@ -13,7 +13,7 @@
 use ha_model::UtcTime;
 
 use super::host_instances::HostInstances;
-use crate::{Guest, InstanceState, Migration, Server};
+use crate::{Guest, InstanceState, Migration, Server, VmState};
 
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
@@ -90,7 +90,7 @@ impl Migration {
 impl Server {
     /// Whether the instance is stopped or in error on another host. It may have been migrated since it left this one.
     pub fn is_down_elsewhere(&self, nova_host: &str) -> bool {
-        matches!(self.vm_state.as_str(), "stopped" | "error")
+        matches!(self.vm_state, VmState::Stopped | VmState::Error)
             && self
                 .host
                 .as_ref()
@@ -100,7 +100,7 @@ impl Server {
     /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
     /// state.
     pub(crate) fn is_idle_in_error(&self) -> bool {
-        self.vm_state == "error" && self.task_state.is_none()
+        self.vm_state == VmState::Error && self.task_state.is_none()
     }
 }
 
@@ -425,7 +425,7 @@ impl<'a> HostInstances<'a> {
     /// failed and left the instance in `error`.
     pub(crate) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
         self.last_migration_of(&server.id).filter(|migration| {
-            let has_failed = migration.has_failed_on_target() && server.vm_state == "error";
+            let has_failed = migration.has_failed_on_target() && server.vm_state == VmState::Error;
             migration.is_evacuation() && (migration.is_open() || has_failed)
         })
     }
@@ -470,7 +470,7 @@ mod tests {
         ] {
             let server = Server {
                 host: Some(host.to_owned()),
-                task_state: task.map(str::to_owned),
+                task_state: task.map(crate::Task::from),
                 ..Server::default()
             };
             let migration = Migration {

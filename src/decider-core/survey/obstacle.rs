@@ -1,12 +1,12 @@
 //! Defines the obstacles that prevent an instance's evacuation, and the remedy for each.
 
-use crate::{Access, Right};
+use crate::{Access, Right, VmState};
 
 /// Why an instance cannot be evacuated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("Nova does not evacuate an instance in state {0}")]
-    State(String),
+    State(VmState),
     #[error("the agent has not reported its disks")]
     UnreportedDisks,
     #[error("its disk {0} is not known to be on shared storage")]

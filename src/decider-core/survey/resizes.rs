@@ -9,7 +9,7 @@
 use ha_model::is_same_host;
 
 use super::host_instances::HostInstances;
-use crate::{Guest, Migration, Server};
+use crate::{Guest, Migration, Server, Task, VmState};
 
 impl Migration {
     /// Whether this is a resize or a cold migration, which Nova carries out alike.
@@ -21,7 +21,10 @@ impl Migration {
 impl Server {
     /// Whether the task shows that a resize has given the instance to a host that has yet to start its guest.
     pub fn is_handed_over_by_resize(&self) -> bool {
-        matches!(self.task(), "resize_migrated" | "resize_finish")
+        matches!(
+            self.task_state,
+            Some(Task::ResizeMigrated | Task::ResizeFinish)
+        )
     }
 }
 
@@ -31,13 +34,13 @@ impl<'a> HostInstances<'a> {
         let mut resizes = self.open_arrivals().filter(|arrival| arrival.is_resize());
         resizes.any(|resize| {
             let server = self.server(&resize.instance);
-            server.is_none_or(|server| server.task().starts_with("resize_"))
+            server.is_none_or(|server| server.task_state.as_ref().is_some_and(Task::is_resize))
         })
     }
 
     /// Returns the resize that has given the instance to the host, unless that host has finished it.
     pub(crate) fn unfinished_resize(self, server: &Server) -> Option<&'a Migration> {
-        if !self.is_here(server) || server.vm_state == "resized" {
+        if !self.is_here(server) || server.vm_state == VmState::Resized {
             return None;
         }
         self.open_hand_over(&server.id)
@@ -55,7 +58,7 @@ impl<'a> HostInstances<'a> {
     /// Whether the host has finished the instance's resize, and nobody has confirmed or reverted it.
     pub(crate) fn awaits_confirmation(self, server: &Server) -> bool {
         let resize = self.open_hand_over(&server.id);
-        server.vm_state == "resized"
+        server.vm_state == VmState::Resized
             && server.task_state.is_none()
             && resize.is_some_and(|resize| resize.status == "finished")
     }
@@ -69,7 +72,8 @@ impl<'a> HostInstances<'a> {
                 "finished" | "confirming" | "confirmed"
             )
         };
-        server.vm_state == "resized" && self.resize_to_host(&server.id).is_some_and(is_confirmable)
+        server.vm_state == VmState::Resized
+            && self.resize_to_host(&server.id).is_some_and(is_confirmable)
     }
 
     /// Returns the source's report of a guest that a resize has given to the host. Disks in the instance's directory are

@@ -4,7 +4,7 @@
 //! *samples*.
 
 use super::disks;
-use crate::{Guest, Policy, Right, Sample, Samples, Server};
+use crate::{Guest, Policy, Right, Sample, Samples, Server, VmState};
 
 /// Maximum number of instances on which a permission is tested. With a single sample, one tenant's broken volume or
 /// port would fail the test for all instances.
@@ -55,7 +55,7 @@ pub(crate) fn samples<'a>(
     let mut samples = Samples::new();
     for (server, guest) in instances {
         // `Start` is tested with a real start request, which Nova is certain to reject only for an active instance.
-        let is_active_and_idle = server.vm_state == "active" && server.task_state.is_none();
+        let is_active_and_idle = server.vm_state == VmState::Active && server.task_state.is_none();
         let rights = needed_rights(server, guest, policy)
             .chain(is_active_and_idle.then_some(Right::Start))
             .chain([Right::Actions]);

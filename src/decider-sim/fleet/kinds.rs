@@ -479,10 +479,8 @@ pub(super) const KINDS: &[Kind] = &[
     Kind::transient("paused guest", PerCloud(2)).script(&["$GUEST is-paused"]),
     Kind::transient("hung QEMU", PerCloud(1)).script(&["$GUEST hangs"]),
     Kind::transient("hard reboot that hangs", PerCloud(2)).script(&["$GUEST reboot-hangs"]),
-    Kind::transient("guest that vanishes while no decider runs", PerCloud(1)).script(&[
-        "c1,c2 isolated for 2000",
-        "+10 $GUEST is-undefined",
-    ]),
+    Kind::transient("guest that vanishes while no decider runs", PerCloud(1))
+        .script(&["c1,c2 isolated for 2000", "+10 $GUEST is-undefined"]),
     Kind::transient("loss of storage without the agent", PerCloud(1)).script(&[
         "$HOST agent-crashed for 900",
         "+60 $HOST storage-cut for 600",

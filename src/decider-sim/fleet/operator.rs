@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
-use ha_decider_core::{Incident, NeedCode, Phase};
+use ha_decider_core::{Incident, NeedCode, Phase, Task};
 
 use super::mix::DelayedLine;
 use super::oracle::Oracle;
@@ -252,7 +252,7 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
     }
     for id in &down {
         let instance = &cloud.nova.instances[*id];
-        if instance.has_task("reboot_started_hard") {
+        if instance.has_task(&Task::RebootStartedHard) {
             lines.push(format!("{id} admin-resets-state"));
         }
         let is_stuck = cloud.machines[instance.host()].is_stuck(id);

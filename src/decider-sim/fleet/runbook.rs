@@ -3,7 +3,7 @@
 //! The result is a list of script lines, such as `n1 power-loss` or `operator approve 7`, which the simulation runs. A
 //! [`NeedCode`] is the kind of an incident's alert.
 
-use ha_decider_core::{Incident, NeedCode, Phase};
+use ha_decider_core::{Incident, NeedCode, Phase, VmState};
 
 use super::mix::DelayedLine;
 use crate::world::World;
@@ -117,7 +117,7 @@ pub(super) fn correct_strays(world: &World, source: Option<&String>) -> Vec<Stri
             && machine.is_connected()
             && machine.guests.contains_key(id);
         let is_idle_in_error =
-            instance.server.vm_state == "error" && instance.server.task_state.is_none();
+            instance.server.vm_state == VmState::Error && instance.server.task_state.is_none();
         let is_from_source = source.is_none_or(|source| source == instance.host());
         if is_found_there && is_idle_in_error && is_from_source {
             lines.push(format!("{id} admin-assigns {destination}"));

@@ -4,7 +4,7 @@
 //! its guest still runs on another host, or starts there later. A host is harmless once it is fenced. On Ceph's
 //! blocklist, it may keep running but cannot write.
 
-use ha_decider_core::Migration;
+use ha_decider_core::{Migration, VmState};
 
 use super::history::History;
 use super::{fence_obstacles, truth};
@@ -82,7 +82,7 @@ pub(super) fn suspected_destination<'a>(
     let is_in_error = nova
         .instances
         .get(id)
-        .is_some_and(|instance| instance.server.vm_state == "error");
+        .is_some_and(|instance| instance.server.vm_state == VmState::Error);
     // A migration that has left its instance in error still matters after the burst of faults in which it failed.
     let migrations = if is_in_error {
         nova.migrations.as_slice()

@@ -9,6 +9,7 @@ use crate::world::cloud::Cloud;
 use crate::world::faults::{CloudFault, HostFault, InstanceFault};
 use crate::world::machine::{Machine, Run};
 use crate::world::nova::Instance;
+use ha_decider_core::VmState;
 
 /// The outages during which Nova starts no guest for a client.
 const API_OUTAGES: [CloudFault; 4] = [
@@ -27,7 +28,7 @@ pub(super) fn works(cloud: &Cloud, instance: &Instance) -> bool {
         return true;
     }
     // A failed migration can leave the guest running on another host, and its instance in error.
-    instance.server.vm_state == "error"
+    instance.server.vm_state == VmState::Error
         && cloud
             .machines
             .iter()

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use ha_decider_core::{AttachmentState, Failure, Group, GuestState};
+use ha_decider_core::{AttachmentState, Failure, Group, GuestState, Task, VmState};
 
 use super::connections::attached_to;
 use super::faults::{HostFault, InstanceFault};
@@ -17,11 +17,6 @@ use super::machine::{Machine, Run};
 use super::nova::{Instance, Nova, not_found, refused};
 use super::nova_state::{Evacuation, Stage};
 use super::{Machines, Seconds, utc};
-
-/// The instance's `task_state` during an evacuation, in the order in which Nova sets them.
-const REBUILDING: &str = "rebuilding";
-const MAPPING_DEVICES: &str = "rebuild_block_device_mapping";
-const SPAWNING: &str = "rebuild_spawning";
 
 /// How long a target waits for Neutron to report a guest's ports.
 const VIF_PLUGGING_TIMEOUT: Seconds = 300;
@@ -51,7 +46,7 @@ enum Progress {
     Failed,
     /// The instance did not have the task that the target expected, so the request fails. When the target saves the
     /// error, it also saves the task that it had tried to set, which is this value.
-    UnexpectedTask(&'static str),
+    UnexpectedTask(Task),
     /// The service that worked on the request was killed.
     Lost,
 }
@@ -67,7 +62,7 @@ impl Nova {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let host = instance.host();
         let state = &instance.server.vm_state;
-        if !["active", "stopped", "error"].contains(&state.as_str()) {
+        if !matches!(state, VmState::Active | VmState::Stopped | VmState::Error) {
             return Err(refused(format!(
                 "409 Cannot 'evacuate' instance {id} while it is in vm_state {state}"
             )));
@@ -78,7 +73,7 @@ impl Nova {
             )));
         }
         instance.owner.drop_pending_request(now);
-        instance.server.task_state = Some(REBUILDING.to_owned());
+        instance.server.task_state = Some(Task::Rebuilding);
         instance.server.evacuation_started_at = Some(utc(now));
         instance.server.is_started_since_evacuation = false;
         instance.server.has_last_request_failed = false;
@@ -194,7 +189,7 @@ impl Nova {
                 Progress::Failed => self.fail_evacuation(&job),
                 Progress::UnexpectedTask(task) => {
                     self.fail_evacuation(&job);
-                    self.instance_mut(&job).server.task_state = Some(task.to_owned());
+                    self.instance_mut(&job).server.task_state = Some(task);
                 }
                 Progress::Lost => self.instance_mut(&job).lost_at = Some(self.now),
             }
@@ -309,8 +304,8 @@ impl Nova {
         if violates_group || has_domain || instance.faults.has(InstanceFault::FailsEarly) {
             return Progress::Failed;
         }
-        if !instance.has_task(REBUILDING) {
-            return Progress::UnexpectedTask(REBUILDING);
+        if !instance.has_task(&Task::Rebuilding) {
+            return Progress::UnexpectedTask(Task::Rebuilding);
         }
         if machine.faults.has(HostFault::FailsEvacuations) {
             instance.records.bound_to = None;
@@ -344,8 +339,8 @@ impl Nova {
             return Progress::Failed;
         }
         instance.records.attachment = AttachmentState::Disconnected;
-        if !instance.change_task(REBUILDING, MAPPING_DEVICES) {
-            return Progress::UnexpectedTask(MAPPING_DEVICES);
+        if !instance.change_task(&Task::Rebuilding, Task::RebuildBlockDeviceMapping) {
+            return Progress::UnexpectedTask(Task::RebuildBlockDeviceMapping);
         }
         instance.records.attachment = AttachmentState::Attaching;
         job.stage = Stage::Attaching;
@@ -359,8 +354,8 @@ impl Nova {
             return Progress::Lost;
         }
         instance.records.attachment = attached_to(job.target());
-        if !instance.change_task(MAPPING_DEVICES, SPAWNING) {
-            return Progress::UnexpectedTask(SPAWNING);
+        if !instance.change_task(&Task::RebuildBlockDeviceMapping, Task::RebuildSpawning) {
+            return Progress::UnexpectedTask(Task::RebuildSpawning);
         }
         job.stage = Stage::Attached;
         Progress::Continues
@@ -391,11 +386,11 @@ impl Nova {
             machine.guests.insert(id, GuestState::Paused);
             return Progress::Failed;
         }
-        if instance.faults.has(InstanceFault::Fails) || !instance.has_task(SPAWNING) {
+        if instance.faults.has(InstanceFault::Fails) || !instance.has_task(&Task::RebuildSpawning) {
             machine.guests.insert(id, GuestState::Running);
             return Progress::Failed;
         }
-        let state = if instance.server.vm_state == "stopped" {
+        let state = if instance.server.vm_state == VmState::Stopped {
             GuestState::Stopped
         } else if instance.faults.has(InstanceFault::TargetIoError) {
             GuestState::IoError
@@ -414,7 +409,7 @@ impl Nova {
         let now = self.now;
         let instance = self.instance_mut(job);
         instance.owner.launched_at = Some(now);
-        instance.server.task_state = Some(REBUILDING.to_owned());
+        instance.server.task_state = Some(Task::Rebuilding);
         if state != GuestState::Stopped {
             // The guest runs again, so an earlier stop by its user must not be taken as the cause of the next stop.
             instance.server.is_stopped_by_user = None;
@@ -452,8 +447,8 @@ impl Nova {
         let instance = self.instance_mut(job);
         instance.server.host = Some(job.target().to_owned());
         instance.server.task_state = None;
-        if instance.server.vm_state == "error" {
-            instance.server.vm_state = "active".to_owned();
+        if instance.server.vm_state == VmState::Error {
+            instance.server.vm_state = VmState::Active;
         }
         instance.open_rebuilds.clear();
         instance.lost_at = None;
@@ -521,15 +516,15 @@ fn wait_for_ports(job: &mut Evacuation, machine: &mut Machine) -> Progress {
 }
 
 impl Instance {
-    pub(crate) fn has_task(&self, task: &str) -> bool {
-        self.server.task_state.as_deref() == Some(task)
+    pub(crate) fn has_task(&self, task: &Task) -> bool {
+        self.server.task_state.as_ref() == Some(task)
     }
 
     /// Nova's `save(expected_task_state=…)`. Returns whether the task was the expected one.
-    fn change_task(&mut self, expected: &str, new: &str) -> bool {
+    fn change_task(&mut self, expected: &Task, new: Task) -> bool {
         let is_expected = self.has_task(expected);
         if is_expected {
-            self.server.task_state = Some(new.to_owned());
+            self.server.task_state = Some(new);
         }
         is_expected
     }
@@ -542,7 +537,7 @@ impl Instance {
 
     fn set_error(&mut self) {
         self.server.has_last_request_failed = false;
-        self.server.vm_state = "error".to_owned();
+        self.server.vm_state = VmState::Error;
         self.server.task_state = None;
     }
 }

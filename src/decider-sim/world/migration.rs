@@ -4,7 +4,7 @@
 //! scheduler chooses a target host, and the copy begins. After [`COPY_TIME`] the guest moves, unless a fault or the
 //! loss of a host has ended the migration before.
 
-use ha_decider_core::{AttachmentState, Failure, GuestState, Migration};
+use ha_decider_core::{AttachmentState, Failure, GuestState, Migration, Task, VmState};
 
 use super::connections::attached_to;
 use super::faults::{HostFault, InstanceFault};
@@ -76,10 +76,10 @@ impl Ending {
     }
 
     /// The instance's new `vm_state`; None if it keeps its own.
-    fn vm_state(self) -> Option<&'static str> {
+    fn vm_state(self) -> Option<VmState> {
         match self {
-            Ending::FailedWithError => Some("error"),
-            Ending::ColdAwaitingConfirmation => Some("resized"),
+            Ending::FailedWithError => Some(VmState::Error),
+            Ending::ColdAwaitingConfirmation => Some(VmState::Resized),
             _ => None,
         }
     }
@@ -95,12 +95,12 @@ impl Nova {
         machines: &Machines,
     ) -> Result<(), Failure> {
         let server = &self.instances.get(id).ok_or_else(|| not_found(id))?.server;
-        let allowed_states: &[&str] = if is_live {
-            &["active", "paused"]
+        let allowed_states: &[VmState] = if is_live {
+            &[VmState::Active, VmState::Paused]
         } else {
-            &["stopped"]
+            &[VmState::Stopped]
         };
-        if server.task_state.is_some() || !allowed_states.contains(&server.vm_state.as_str()) {
+        if server.task_state.is_some() || !allowed_states.contains(&server.vm_state) {
             return Err(refused(format!(
                 "409 Cannot migrate instance {id} in its state"
             )));
@@ -121,7 +121,7 @@ impl Nova {
         let now = self.now;
         let instance = self.instances.get_mut(id).unwrap();
         let source_boots = machines[instance.host()].boots;
-        instance.server.task_state = Some("migrating".to_owned());
+        instance.server.task_state = Some(Task::Migrating);
         instance.target = target;
         let kind = if is_live {
             "live-migration"
@@ -151,7 +151,7 @@ impl Nova {
         if record.kind == "resize" {
             self.begin_to_confirm_resize(id);
         } else {
-            self.instances.get_mut(id).unwrap().server.vm_state = "stopped".to_owned();
+            self.instances.get_mut(id).unwrap().server.vm_state = VmState::Stopped;
         }
         Ok(())
     }
@@ -354,11 +354,11 @@ impl Nova {
         record.updated_at = Some(utc(self.now));
         // Another request may have replaced the task meanwhile. The instance's state is then left to that request.
         if let Some(instance) = self.instances.get_mut(&record.instance)
-            && instance.has_task("migrating")
+            && instance.has_task(&Task::Migrating)
         {
             instance.server.task_state = None;
             if let Some(state) = ending.vm_state() {
-                instance.server.vm_state = state.to_owned();
+                instance.server.vm_state = state;
             }
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
     Failure, FailureKind, Group, GuestDevices, GuestState, Inventory, MasakariClaim, Migration,
-    Server, Service,
+    Server, Service, Task, VmState,
 };
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
@@ -137,7 +137,7 @@ impl Instance {
             .insert(self.server.id.clone(), GuestState::Running);
         machine.crashed.remove(&self.server.id);
         machine.hung_guests.remove(&self.server.id);
-        self.server.vm_state = "active".to_owned();
+        self.server.vm_state = VmState::Active;
         self.server.is_stopped_by_user = None;
         self.server.is_last_request_delete = false;
         self.server.failed_at = None;
@@ -163,7 +163,7 @@ impl Instance {
     fn server_with_history(&self) -> Server {
         let mut server = self.server.clone();
         // The decider looks for unfinished rebuilds only in an instance that is in error.
-        if server.vm_state == "error" {
+        if server.vm_state == VmState::Error {
             let rebuilds = self
                 .open_rebuilds
                 .iter()
@@ -368,14 +368,14 @@ impl Nova {
             self.fail_running_migrations(host);
         }
         for (id, instance) in &mut self.instances {
-            let should_run_here = instance.host() == host && instance.is_idle_in("active");
+            let should_run_here = instance.host() == host && instance.is_idle_in(&VmState::Active);
             if !should_run_here || machine.may_run(id) {
                 continue;
             }
             if was_starting && self.resumes_guests {
                 instance.launch(machine, self.now);
             } else {
-                instance.server.vm_state = "stopped".to_owned();
+                instance.server.vm_state = VmState::Stopped;
                 instance.server.is_stopped_by_user.get_or_insert(false);
             }
         }
@@ -384,7 +384,7 @@ impl Nova {
     /// Stops each guest that runs although its instance is stopped, as the periodic power sync does.
     fn stop_guests_marked_stopped(&self, machines: &mut Machines) {
         for (id, instance) in &self.instances {
-            if !instance.is_idle_in("stopped") {
+            if !instance.is_idle_in(&VmState::Stopped) {
                 continue;
             }
             let machine = machines.get_mut(instance.host()).unwrap();
@@ -403,7 +403,7 @@ impl Nova {
             if let Some(instance) = self.instances.get_mut(&record.instance)
                 && instance.host() == host
             {
-                if instance.has_task("migrating") {
+                if instance.has_task(&Task::Migrating) {
                     instance.server.task_state = None;
                 }
                 record.status = "error".to_owned();
@@ -465,9 +465,9 @@ impl Nova {
                 instance.server_without_history()
             };
             // Nova ends the rebuild of a stopped instance by marking it as active, and then stopping it.
-            if server.vm_state == "stopped" && self.is_finishing_evacuation(id) {
-                server.vm_state = "active".to_owned();
-                server.task_state = Some("powering-off".to_owned());
+            if server.vm_state == VmState::Stopped && self.is_finishing_evacuation(id) {
+                server.vm_state = VmState::Active;
+                server.task_state = Some(Task::PoweringOff);
             }
             servers.push(server);
         }
@@ -542,7 +542,7 @@ impl Nova {
     pub fn start(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let state = &instance.server.vm_state;
-        if state != "stopped" || instance.server.task_state.is_some() {
+        if *state != VmState::Stopped || instance.server.task_state.is_some() {
             return Err(refused(format!(
                 "409 Cannot 'start' instance {id} while it is in vm_state {state}"
             )));

@@ -5,7 +5,9 @@
 //! it takes the old request and launches a second copy. Purging the queue prevents that, once the broker has
 //! given up the dead host's connection.
 
-use ha_decider_core::{Departure, Failure, FailureKind, GuestState, LastRequest, Queued};
+use ha_decider_core::{
+    Departure, Failure, FailureKind, GuestState, LastRequest, Queued, Task, VmState,
+};
 use ha_model::UtcTime;
 
 use super::nova::{Instance, Nova, not_found};
@@ -59,7 +61,7 @@ impl Nova {
         // A pending detach shows in the status of its volume, and not in `task_state`.
         let is_detach = action == "detach_volume" && instance.records.is_detaching;
         if !is_detach {
-            instance.server.task_state = Some(task_of(action).to_owned());
+            instance.server.task_state = Some(task_of(action));
         }
         match action {
             "start" | "reboot" => instance.server.is_started_since_evacuation = true,
@@ -80,7 +82,7 @@ impl Nova {
         let instance = self.instances.get(id);
         instance.is_some_and(|instance| {
             let server = &instance.server;
-            let has_rebuild_failed = server.vm_state == "error" && server.is_rebuilding();
+            let has_rebuild_failed = server.vm_state == VmState::Error && server.is_rebuilding();
             server.has_stale_task() || (has_rebuild_failed && !self.is_moving(id))
         })
     }
@@ -156,9 +158,9 @@ impl Nova {
         let is_resize_lost = instance.server.is_handed_over_by_resize();
         instance.server.task_state = None;
         if is_resize_lost {
-            instance.server.vm_state = "error".to_owned();
-        } else if !["error", "stopped"].contains(&instance.server.vm_state.as_str()) {
-            instance.server.vm_state = "active".to_owned();
+            instance.server.vm_state = VmState::Error;
+        } else if !matches!(instance.server.vm_state, VmState::Error | VmState::Stopped) {
+            instance.server.vm_state = VmState::Active;
         }
         Ok(())
     }
@@ -195,7 +197,7 @@ impl Nova {
     fn execute(&mut self, request: &QueuedRequest, machines: &mut Machines) {
         let instance = &self.instances[&request.instance];
         let matches_task =
-            instance.host() == request.host && instance.has_task(task_of(&request.action));
+            instance.host() == request.host && instance.has_task(&task_of(&request.action));
         match (matches_task, request.is_purged) {
             (true, false) => self.finish_task(request, machines),
             (true, true) => self.handle_task_without_request(request, machines),
@@ -211,7 +213,7 @@ impl Nova {
             "start" | "stop" | "delete" => self.finish_task(request, machines),
             "resize" | "migrate" => server.task_state = None,
             "rebuild" => {
-                server.vm_state = "error".to_owned();
+                server.vm_state = VmState::Error;
                 server.task_state = None;
             }
             _ => {}
@@ -261,7 +263,7 @@ impl Nova {
         } else if request.action == "stop" && instance.server.task_state.is_none() {
             if has_left {
                 // The guest keeps running until the next power sync of its current host.
-                instance.server.vm_state = "stopped".to_owned();
+                instance.server.vm_state = VmState::Stopped;
             } else {
                 instance.stop_guest(machines);
             }
@@ -273,7 +275,7 @@ impl Instance {
     /// The request that has set the instance's task. A host that takes it ends it at once, so it has no step.
     pub(super) fn last_request(&self) -> Option<LastRequest> {
         let (at, action) = self.requests.last()?;
-        let has_set_task = self.has_task(task_of(action)) || self.has_task("resize_finish");
+        let has_set_task = self.has_task(&task_of(action)) || self.has_task(&Task::ResizeFinish);
         has_set_task.then_some(LastRequest {
             made_at: utc(*at),
             step_at: None,
@@ -282,8 +284,8 @@ impl Instance {
 
     /// The request sets its next task, fails at its check of the previous one, and saves both with the error.
     fn fail_late_move(&mut self) {
-        self.server.vm_state = "error".to_owned();
-        self.server.task_state = Some("resize_migrating".to_owned());
+        self.server.vm_state = VmState::Error;
+        self.server.task_state = Some(Task::ResizeMigrating);
     }
 
     fn finish_pending_detach(&mut self) {
@@ -294,7 +296,7 @@ impl Instance {
 
     /// Stops the guest on the host where Nova records the instance.
     fn stop_guest(&mut self, machines: &mut Machines) {
-        self.server.vm_state = "stopped".to_owned();
+        self.server.vm_state = VmState::Stopped;
         let machine = machines.get_mut(self.host()).unwrap();
         machine
             .guests
@@ -303,16 +305,16 @@ impl Instance {
 }
 
 /// Returns the `task_state` that Nova sets for an action.
-fn task_of(action: &str) -> &str {
+fn task_of(action: &str) -> Task {
     match action {
-        "start" => "powering-on",
-        "stop" => "powering-off",
-        "reboot" => "rebooting_hard",
-        "delete" => "deleting",
-        "resize" | "migrate" => "resize_prep",
-        FINISH_RESIZE => "resize_migrated",
-        "resume" => "resuming",
-        "rebuild" => "rebuilding",
-        other => other,
+        "start" => Task::PoweringOn,
+        "stop" => Task::PoweringOff,
+        "reboot" => Task::RebootingHard,
+        "delete" => Task::Deleting,
+        "resize" | "migrate" => Task::ResizePrep,
+        FINISH_RESIZE => Task::ResizeMigrated,
+        "resume" => Task::Resuming,
+        "rebuild" => Task::Rebuilding,
+        other => other.into(),
     }
 }

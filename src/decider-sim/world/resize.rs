@@ -7,7 +7,7 @@
 //!
 //! The source stops the guest when it begins to copy, and keeps the domain until the resize is confirmed.
 
-use ha_decider_core::{AttachmentState, GuestState};
+use ha_decider_core::{AttachmentState, GuestState, Task, VmState};
 
 use super::nova::Nova;
 use super::nova_state::{Requester, Resize, ResizeStep};
@@ -24,7 +24,7 @@ const CONFIRMATION_TIME: Seconds = 10;
 impl Nova {
     pub(super) fn begin_resize(&mut self, id: &str, destination: &str) {
         let instance = self.instances.get_mut(id).unwrap();
-        instance.server.task_state = Some("resize_prep".to_owned());
+        instance.server.task_state = Some(Task::ResizePrep);
         instance.requests.push((self.now, "resize".to_owned()));
         self.add_migration(id, "resize", "pre-migrating");
         self.add_resize_step(id, destination, ResizeStep::Prepare, PREPARATION_TIME);
@@ -33,7 +33,7 @@ impl Nova {
     /// The destination has taken its request, and binds the ports.
     pub(super) fn begin_to_finish_resize(&mut self, id: &str, destination: &str) {
         let instance = self.instances.get_mut(id).unwrap();
-        instance.server.task_state = Some("resize_finish".to_owned());
+        instance.server.task_state = Some(Task::ResizeFinish);
         instance.records.bound_to = Some(destination.to_owned());
         self.add_resize_step(id, destination, ResizeStep::Finish, FINISH_TIME);
     }
@@ -57,7 +57,7 @@ impl Nova {
                 ResizeStep::Finish if is_due => self.launch_resized(&resize, machines),
                 ResizeStep::Confirm if is_due => {
                     let instance = self.instances.get_mut(&resize.instance).unwrap();
-                    instance.server.vm_state = "active".to_owned();
+                    instance.server.vm_state = VmState::Active;
                 }
                 _ => self.resizes.push(resize),
             }
@@ -67,7 +67,7 @@ impl Nova {
     fn stop_for_resize(&mut self, resize: &Resize, machines: &mut Machines) {
         let id = &resize.instance;
         let instance = self.instances.get_mut(id).unwrap();
-        instance.server.task_state = Some("resize_migrating".to_owned());
+        instance.server.task_state = Some(Task::ResizeMigrating);
         let source = machines.get_mut(instance.host()).unwrap();
         source.guests.insert(id.clone(), GuestState::Stopped);
         self.update_resize_record(resize, "migrating");
@@ -79,7 +79,7 @@ impl Nova {
         let id = &resize.instance;
         let instance = self.instances.get_mut(id).unwrap();
         if !is_destination_up && !instance.is_on_ceph() {
-            instance.server.vm_state = "error".to_owned();
+            instance.server.vm_state = VmState::Error;
             instance.server.task_state = None;
             instance.server.failed_at = Some(utc(self.now));
             self.update_resize_record(resize, "error");
@@ -96,7 +96,7 @@ impl Nova {
         let instance = self.instances.get_mut(&resize.instance).unwrap();
         instance.records.move_to(&resize.destination);
         instance.launch(machines.get_mut(&resize.destination).unwrap(), self.now);
-        instance.server.vm_state = "resized".to_owned();
+        instance.server.vm_state = VmState::Resized;
         instance.server.task_state = None;
         self.update_resize_record(resize, "finished");
     }

@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ha_decider_core::{
     AttachmentState, Command, DrainOrder, DrillOrder, Group, GuestDevices, GuestState,
-    MasakariClaim, Migration, Order, Resources, Server, StorageLevel,
+    MasakariClaim, Migration, Order, Resources, Server, StorageLevel, Task, VmState,
 };
 use serde_json::{Value, json};
 
@@ -321,7 +321,7 @@ impl World {
             // Nova removes the domain, and fails before it has made a new one.
             ["rebuild-fails"] => {
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);
-                instance.server.vm_state = "error".to_owned();
+                instance.server.vm_state = VmState::Error;
                 instance.server.failed_at = Some(utc(nova.now));
             }
             ["migration-times-out"] => nova.time_out_migration(id),
@@ -347,7 +347,7 @@ impl World {
         instance.server.host = Some(host.to_owned());
         instance.records.move_to(host);
         instance.relax_intent_for_repair();
-        instance.server.vm_state = "active".to_owned();
+        instance.server.vm_state = VmState::Active;
         self.auditor.strays.remove(id);
     }
 
@@ -381,7 +381,7 @@ impl World {
         }
         set_guest(machines, instance.host(), id, GuestState::Stopped);
         set_guest(machines, host, id, GuestState::Running);
-        instance.server.vm_state = "error".to_owned();
+        instance.server.vm_state = VmState::Error;
         nova.add_migration(id, "live-migration", "error");
         nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
         self.auditor.strays.insert(id.to_owned());
@@ -466,22 +466,22 @@ fn change_record(instance: &mut Instance, id: &str, words: &[&str]) {
         }
         ["task", "none"] => server.task_state = None,
         ["task", task] => {
-            server.task_state = Some(task.to_owned());
+            server.task_state = Some(task.into());
             if task == "powering-off" {
                 server.is_stopped_by_user = Some(true);
             }
         }
         ["vm-state", state] => {
-            server.vm_state = state.to_owned();
+            server.vm_state = state.into();
             server.is_stopped_by_user = Some(state == "stopped");
         }
         ["delete-fails"] => {
-            server.vm_state = "error".to_owned();
+            server.vm_state = VmState::Error;
             server.task_state = None;
             server.is_last_request_delete = true;
             instance.owner.intent = Intent::Off;
         }
-        ["sync-stops"] => server.task_state = Some("powering-off".to_owned()),
+        ["sync-stops"] => server.task_state = Some(Task::PoweringOff),
         ["project", project] => server.project = project.to_owned(),
         ["unwanted"] => instance.owner.intent = Intent::Off,
         ["has-leftovers"] => instance.records.second_host = Some("a former target".to_owned()),
@@ -636,7 +636,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
             id: id.to_owned(),
             name: id.replace("vm", "web"),
             host: Some(host.to_owned()),
-            vm_state: "active".to_owned(),
+            vm_state: VmState::Active,
             size: Resources {
                 cpus: 1,
                 memory_mb: 1024,

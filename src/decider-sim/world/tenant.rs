@@ -3,7 +3,7 @@
 //! The owner's [`Intent`] is what the simulation holds the decider to: after a failure, a guest must run if and only if
 //! its owner wants that. Where no evidence could tell the decider what the owner wants, both outcomes are accepted.
 
-use ha_decider_core::GuestState;
+use ha_decider_core::{GuestState, Task, VmState};
 
 use super::faults::{HostFault, InstanceFault};
 use super::machine::Machine;
@@ -50,14 +50,14 @@ impl Instance {
     /// Called when an administrator repairs the instance. That starts an instance in error even if its owner wants it
     /// off, so the intent becomes [`Intent::Either`] and neither state counts as wrong.
     pub(super) fn relax_intent_for_repair(&mut self) {
-        if self.owner.intent == Intent::Off && self.server.vm_state == "error" {
+        if self.owner.intent == Intent::Off && self.server.vm_state == VmState::Error {
             self.owner.intent = Intent::Either;
         }
     }
 
     /// Whether Nova records this `vm_state`, and no request is in progress.
-    pub(super) fn is_idle_in(&self, vm_state: &str) -> bool {
-        self.server.vm_state == vm_state && self.server.task_state.is_none()
+    pub(super) fn is_idle_in(&self, vm_state: &VmState) -> bool {
+        self.server.vm_state == *vm_state && self.server.task_state.is_none()
     }
 
     /// Under the fault `launch-fails`, stops the guest shortly after its launch. A launch that the owner ordered is
@@ -104,8 +104,8 @@ impl Instance {
             return;
         }
         self.owner.down_since = None;
-        if self.server.vm_state == "active" && !machine.may_run(&self.server.id) {
-            self.server.vm_state = "stopped".to_owned();
+        if self.server.vm_state == VmState::Active && !machine.may_run(&self.server.id) {
+            self.server.vm_state = VmState::Stopped;
             self.server.is_stopped_by_user = Some(false);
         }
     }
@@ -117,7 +117,7 @@ impl Nova {
     pub(super) fn try_owner_verb(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
         let instance = &self.instances[id];
         let machine = machines.get_mut(instance.host()).unwrap();
-        let is_running = instance.is_idle_in("active")
+        let is_running = instance.is_idle_in(&VmState::Active)
             && machine.may_run(id)
             && !machine.is_stuck(id)
             && machine.is_working();
@@ -141,7 +141,7 @@ impl Nova {
                 }
             }
             "owner-resizes" | "admin-migrates" => {
-                if is_running || instance.is_idle_in("stopped") {
+                if is_running || instance.is_idle_in(&VmState::Stopped) {
                     // A resize, and any move of a stopped instance, is a cold migration.
                     let is_live = verb == "admin-migrates" && is_running;
                     let is_auto_confirmed = true;
@@ -168,7 +168,7 @@ impl Nova {
 
     fn stop_as_owner(&mut self, id: &str, machine: &Machine) {
         let instance = self.instances.get_mut(id).unwrap();
-        if instance.is_idle_in("active") && !machine.crashed.contains_key(id) {
+        if instance.is_idle_in(&VmState::Active) && !machine.crashed.contains_key(id) {
             instance.server.is_stopped_by_user = Some(true);
             instance.owner.intent = Intent::Off;
             instance.owner.pending_since = Some(self.now);
@@ -178,7 +178,7 @@ impl Nova {
 
     fn start_as_owner(&mut self, id: &str) {
         let instance = self.instances.get_mut(id).unwrap();
-        if instance.is_idle_in("stopped") && instance.owner.intent == Intent::Off {
+        if instance.is_idle_in(&VmState::Stopped) && instance.owner.intent == Intent::Off {
             instance.server.is_stopped_by_user = None;
             instance.owner.intent = Intent::Runs;
             instance.owner.pending_since = Some(self.now);
@@ -193,7 +193,7 @@ impl Nova {
         }
         let instance = self.instances.get_mut(id).unwrap();
         let has_free_volume = !instance.server.volumes.is_empty() && !instance.is_volume_busy();
-        if instance.is_idle_in("active") && has_free_volume {
+        if instance.is_idle_in(&VmState::Active) && has_free_volume {
             instance.records.is_detaching = true;
             self.enqueue(id, "detach_volume", Requester::Owner);
         }
@@ -240,7 +240,7 @@ impl Nova {
             "hangs" => drop(machine.hung_guests.insert(id.to_owned())),
             _ => {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
-                instance.server.task_state = Some("reboot_started_hard".to_owned());
+                instance.server.task_state = Some(Task::RebootStartedHard);
             }
         }
     }

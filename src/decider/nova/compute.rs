@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ha_decider_core::{
-    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service,
+    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service, VmState,
 };
 use ha_openstack::client::{Call, Client, Settings};
 use ha_openstack::clouds::{self, CloudsError};
@@ -302,7 +302,9 @@ impl Nova {
             .await
             .map_err(|failure| not_sent(failure.message))?;
         match server {
-            Some(server) if server.vm_state == "stopped" && server.task_state.is_none() => Ok(()),
+            Some(server) if server.vm_state == VmState::Stopped && server.task_state.is_none() => {
+                Ok(())
+            }
             _ => Err(not_sent("the instance is no longer stopped".to_owned())),
         }
     }
@@ -441,7 +443,7 @@ impl Nova {
             server.failed_at = None;
         }
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
-        if server.vm_state == "error" {
+        if server.vm_state == VmState::Error {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions).await;
         }
         // An evacuation is read often, and has its own rules.

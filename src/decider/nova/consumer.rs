@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider_core::{Task, VmState};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -30,9 +31,9 @@ pub(super) struct Consumer {
     #[serde(rename = "OS-EXT-SRV-ATTR:hypervisor_hostname")]
     node_name: Option<String>,
     #[serde(rename = "OS-EXT-STS:vm_state")]
-    vm_state: String,
+    vm_state: VmState,
     #[serde(rename = "OS-EXT-STS:task_state")]
-    task_state: Option<String>,
+    task_state: Option<Task>,
     /// An object, or an empty string if the instance boots from a volume.
     image: Value,
     flavor: Flavor,
@@ -50,7 +51,8 @@ impl Consumer {
 
     /// Whether the instance belongs on one node, and Nova is not working on it.
     pub(super) fn is_settled(&self) -> bool {
-        let is_between_nodes = matches!(self.vm_state.as_str(), "resized" | "shelved_offloaded");
+        let is_between_nodes =
+            matches!(self.vm_state, VmState::Resized | VmState::ShelvedOffloaded);
         self.task_state.is_none() && !is_between_nodes
     }
 

@@ -1,6 +1,6 @@
 //! Undoes what Nova and Cinder have recorded for a request that no host will execute.
 
-use ha_decider_core::{Failure, FailureKind, LastRequest};
+use ha_decider_core::{Failure, FailureKind, LastRequest, VmState};
 use ha_openstack::client::Call;
 use reqwest::Method;
 use serde_json::json;
@@ -25,14 +25,14 @@ impl Nova {
             });
         };
         // A resize that is lost may have left no domain, which only a hard reboot from `error` creates again.
-        let state = if server.vm_state == "error" || server.is_handed_over_by_resize() {
+        let state = if server.vm_state == VmState::Error || server.is_handed_over_by_resize() {
             "error"
         } else {
             "active"
         };
         self.post_action(instance, &json!({"os-resetState": {"state": state}}))
             .await?;
-        if server.vm_state == "stopped" && !server.is_starting() {
+        if server.vm_state == VmState::Stopped && !server.is_starting() {
             self.stop(instance).await?;
         }
         Ok(())

@@ -6,7 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider_core::{Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service};
+use ha_decider_core::{
+    Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service, Task, VmState,
+};
 use ha_model::UtcTime;
 use ha_openstack::error::one_line;
 use serde::Deserialize;
@@ -64,9 +66,9 @@ pub(super) struct ServerFields {
     #[serde(rename = "OS-EXT-SRV-ATTR:host", default)]
     host: HostAttribute,
     #[serde(rename = "OS-EXT-STS:vm_state")]
-    vm_state: Option<String>,
+    vm_state: Option<VmState>,
     #[serde(rename = "OS-EXT-STS:task_state")]
-    task_state: Option<String>,
+    task_state: Option<Task>,
     #[serde(rename = "OS-SRV-USG:launched_at")]
     pub(super) launched_at: Option<IgnoredAny>,
     metadata: BTreeMap<String, Option<String>>,
@@ -171,7 +173,7 @@ impl ServerFields {
             .collect();
         let fault = self.fault.and_then(|fault| fault.message);
         // Not the fault's time: a starting nova-compute fails an interrupted rebuild without recording a fault.
-        let has_failed = self.vm_state.as_deref() == Some("error") && self.launched_at.is_some();
+        let has_failed = self.vm_state == Some(VmState::Error) && self.launched_at.is_some();
         let failed_at = match self.updated {
             Some(updated) if has_failed => Some(parse_time(&updated)?),
             _ => None,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use ha_decider_core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
+use ha_decider_core::{Access, Failure, Group, Preflight, Right, Sample, Samples, VmState};
 use ha_openstack::client::{Call, Client};
 use ha_openstack::error::Error;
 use ha_support::clock;
@@ -133,7 +133,9 @@ impl Nova {
         // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected only if
         // the instance is active.
         match self.read_server(instance).await {
-            Ok(Some(server)) if server.vm_state == "active" && server.task_state.is_none() => {
+            Ok(Some(server))
+                if server.vm_state == VmState::Active && server.task_state.is_none() =>
+            {
                 let body = json!({"os-start": null});
                 self.test_action(instance, &body, StatusCode::CONFLICT)
                     .await

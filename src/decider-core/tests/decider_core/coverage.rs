@@ -11,7 +11,7 @@ use ha_decider_core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Gateway, Group, Guest, GuestDevices,
     GuestState, Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, MasakariClaim, Migration,
     Mode, PastFence, Pause, Policy, Preflight, Probe, ProbeResult, Right, Server, Service, State,
-    Storage, StorageLevel, Stored, Verification,
+    Storage, StorageLevel, Stored, Verification, VmState,
 };
 use ha_model::UtcTime;
 use serde_json::json;
@@ -109,7 +109,7 @@ fn workload(host: &str, id: String) -> Workload {
             name: id.clone(),
             id,
             host: Some(format!("{host}.cloud")),
-            vm_state: "active".to_owned(),
+            vm_state: VmState::Active,
             has_vtpm: Some(false),
             size: SIZE,
             ..Server::default()
@@ -485,7 +485,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     }),
     (Unprotected, "power_off_limit:", |site| site.input.facts.decider.powered_off = (0..10).map(|it| it.to_string()).collect()),
     (Unprotected, "power_off_limit:", |site| site.stored.fleet.power_offs = (0..10).map(|it| (it.to_string(), now())).collect()),
-    (NeedsApproval, "nothing_running:", |site| site.input.cloud.workloads.iter_mut().for_each(|it| it.server.vm_state = "stopped".into())),
+    (NeedsApproval, "nothing_running:", |site| site.input.cloud.workloads.iter_mut().for_each(|it| it.server.vm_state = VmState::Stopped)),
     (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_forced_down = true),
     (Protected, ":", |site| {
         site.input.cloud.services[0].is_enabled = false;
@@ -543,9 +543,9 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, "broker_unverified:", |site| site.input.facts.decider.brokers.clear()),
     (Protected, "broker_unverified:", |site| site.record().broker = Some("rabbit:5672/other".into())),
     (Protected, "broker_unverified:", |site| site.record().broker_problem = Some("unknown user".into())),
-    (Unprotected, ":instance_state", |site| site.server().vm_state = "paused".into()),
-    (Protected, ":", |site| site.server().vm_state = "stopped".into()),
-    (Unprotected, ":instance_state", |site| { site.server().vm_state = "error".into(); site.input.cloud.workloads[0].has_launched = false; }),
+    (Unprotected, ":instance_state", |site| site.server().vm_state = VmState::Paused),
+    (Protected, ":", |site| site.server().vm_state = VmState::Stopped),
+    (Unprotected, ":instance_state", |site| { site.server().vm_state = VmState::Error; site.input.cloud.workloads[0].has_launched = false; }),
     (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].server.has_vtpm = Some(true)),
     (Unprotected, ":instance_blocked", |site| site.input.guests.push(guest("b", "a1".into()))),
     (Protected, ":leftover_domain", |site| site.leave_domain("b")),

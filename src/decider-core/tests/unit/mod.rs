@@ -71,7 +71,7 @@ impl Situation {
             server: Some(Server {
                 id: "vm".to_owned(),
                 host: Some("n1".to_owned()),
-                vm_state: "active".to_owned(),
+                vm_state: VmState::Active,
                 ..Server::default()
             }),
             migrations: Vec::new(),

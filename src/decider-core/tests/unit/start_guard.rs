@@ -40,7 +40,7 @@ fn list_n2(situation: &mut Situation) {
 }
 
 fn set_task(situation: &mut Situation, task: &str) {
-    situation.server().task_state = Some(task.to_owned());
+    situation.server().task_state = Some(task.into());
 }
 
 fn record_a_past_fence_of_n2(situation: &mut Situation) {
@@ -185,7 +185,7 @@ fn a_target_without_an_agent_needs_a_rollback_that_nova_and_the_source_agree_on(
         situation.migrates("live-migration", "error", "n3");
         situation.runs_on("n1");
     };
-    let fail: Change = |situation| situation.server().vm_state = "error".to_owned();
+    let fail: Change = |situation| situation.server().vm_state = VmState::Error;
     let stop: Change = |situation| situation.guests[0].state = GuestState::Stopped;
     assert_starts(
         (base, Allowed),
@@ -261,7 +261,7 @@ fn an_old_list_of_the_target_counts_if_it_clearly_follows_the_migration() {
         situation.migrations[0].updated_at = Some(NOW.before(seconds_ago));
     }
     fn fail(situation: &mut Situation) {
-        situation.server().vm_state = "error".to_owned();
+        situation.server().vm_state = VmState::Error;
     }
     let base: Change = |situation| {
         situation.migrates("live-migration", "error", "n2");

@@ -60,8 +60,8 @@ impl Simulated {
         let open_rebuilds: BTreeSet<String> = rebuilds.map(|(host, _)| host.clone()).collect();
         Records {
             host: instance.host().to_owned(),
-            vm_state: instance.server.vm_state.clone(),
-            task: instance.server.task_state.clone(),
+            vm_state: instance.server.vm_state.to_string(),
+            task: instance.server.task_state.clone().map(String::from),
             migrations: nova
                 .migrations
                 .iter()

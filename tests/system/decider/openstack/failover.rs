@@ -6,7 +6,7 @@ use std::time::Duration;
 use ha_decider::nova::Nova;
 use ha_decider_core::FailureKind::{Refused, Unknown};
 use ha_decider_core::coverage::samples;
-use ha_decider_core::{Access, Inventory, Policy, Right, Service};
+use ha_decider_core::{Access, Inventory, Policy, Right, Service, VmState};
 use ha_support::clock;
 
 use super::{UNUSED_ID, assert_fails, client};
@@ -50,7 +50,7 @@ impl Subject<'_> {
             assert_eq!(server.host.as_deref(), Some(host));
             assert_eq!(server.name, format!("from {host}"));
             assert_eq!(server.metadata["born"], host);
-            assert_eq!((&*server.vm_state, server.task_state), (state, None));
+            assert_eq!((server.vm_state, server.task_state), (state.into(), None));
             assert_eq!(server.evacuation_started_at, None);
         }
     }
@@ -79,7 +79,7 @@ impl Subject<'_> {
     async fn starts_an_instance(&self, nova: &Nova) {
         assert_fails(nova.start(&self.instances[0]).await, Refused, "409");
         nova.start(&self.stopped).await.unwrap();
-        let is_active = |it: &Inventory| it.servers[0].vm_state == "active";
+        let is_active = |it: &Inventory| it.servers[0].vm_state == VmState::Active;
         wait_for(nova, "node-2", &[], is_active).await;
     }
 
@@ -126,7 +126,7 @@ impl Subject<'_> {
             assert_eq!(migration.kind, "evacuation");
             assert_eq!(migration.source.as_deref(), Some("node-1"));
             assert_eq!(migration.destination, server.host);
-            assert_eq!(server.vm_state, "active");
+            assert_eq!(server.vm_state, VmState::Active);
             let is_traced = server.id == self.instances[0];
             assert_eq!(server.evacuation_started_at.is_some(), is_traced);
         }
