@@ -109,6 +109,10 @@ def databases(lab: Lab) -> None:
             create_schemas(lab)
             shutil.copytree(data, lab.schemas.with_suffix(".new"), dirs_exist_ok=True).rename(lab.schemas)
     start_mariadb(lab)
+    # The shared schemas name the broker of the lab that has created them.
+    broker_url = rabbitmq.transport_url(lab, "guest:guest")
+    run_on(lab, CONTROL_PLANE, "mariadb", "-e",
+           f"UPDATE nova_api.cell_mappings SET transport_url = '{broker_url}' WHERE name = 'cell1'")
     rabbitmq.start_others(lab)
 
 
