@@ -1,5 +1,6 @@
 """Runs the module for the broker account with Ansible. A script stands for rabbitmqctl."""
 import json
+import os
 import subprocess
 import tempfile
 import unittest
@@ -8,8 +9,10 @@ from pathlib import Path
 LIBRARY = Path(__file__).resolve().parents[2] / "packaging/ansible/roles/ceilometer_ha/library"
 QUEUES = r"^compute(-alt)?\."
 RIGHTS_OF_0_8 = {"vhost": "/", "configure": QUEUES, "write": "^$", "read": "^$"}
+# Ansible fails if a command exits before it has written the password to it, so the input is read.
 RABBITMQCTL = """
 case $1 in
+authenticate_user) cat >/dev/null ;;
 version) cat version ;;
 list_users) echo '[{"user": "ha", "tags": []}]' ;;
 list_user_permissions) cat rights ;;
@@ -26,8 +29,11 @@ class BrokerAccountTest(unittest.TestCase):
         (directory / "rabbitmqctl").write_text(f"cd {directory}{RABBITMQCTL}")
         arguments = {"rabbitmqctl": ["sh", str(directory / "rabbitmqctl")], "user": "ha", "password": "secret",
                      "vhosts": ["/"], "state": "present"}
-        subprocess.run(["ansible", "localhost", "--module-path", LIBRARY, "--module-name", "ceilometer_ha_broker",
-                        "--args", json.dumps(arguments)], check=True, stdin=subprocess.DEVNULL, capture_output=True)
+        done = subprocess.run(["ansible", "localhost", "--module-path", LIBRARY, "--module-name",
+                               "ceilometer_ha_broker", "--args", json.dumps(arguments)],
+                              env={**os.environ, "ANSIBLE_HOME": str(directory), "ANSIBLE_REMOTE_TEMP": str(directory)},
+                              check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         return (directory / "granted").read_text().split()
 
     def test_the_account_of_0_8_gets_the_right_to_purge_and_loses_the_right_to_delete(self):
