@@ -107,6 +107,17 @@ impl Node {
 
     // --- stored readings
 
+    /// One entry of the metadata of a guest's current state.
+    pub fn state_metadata(&self, uuid: &str, key: &str) -> Option<serde_json::Value> {
+        let sql = format!(
+            "SELECT metadata FROM ha_present WHERE meter = 'instance.state' AND resource = '{uuid}'"
+        );
+        let rows = query(&self.site.database(), &sql);
+        let metadata: serde_json::Value =
+            serde_json::from_str(rows.first()?["metadata"].as_str()?).ok()?;
+        metadata.get(key).cloned()
+    }
+
     /// The current value of a meter of this resource.
     pub fn state(&self, meter: &str, resource: &str) -> Option<f64> {
         let sql = format!(

@@ -24,6 +24,7 @@ use uuid::Uuid;
 use super::super::storage_memory::SharedMemory;
 use super::super::{Context, Pollster, failed};
 use super::disks::{DirectoryWatch, KnownClusters, NovaConfig, Resolver};
+use super::hangs::HangProbe;
 use super::inventory::Inventory;
 use super::link::LibvirtLink;
 use super::read_definition;
@@ -61,6 +62,7 @@ pub struct Instances {
     /// Watches the directories in which Nova keeps disk files.
     directories: DirectoryWatch,
     link: LibvirtLink,
+    hangs: HangProbe,
     /// Whether the libvirt URI names a host, and libvirt's host name has not yet been compared with this machine's.
     needs_host_check: bool,
     events: Receiver<Event>,
@@ -113,6 +115,7 @@ impl Instances {
             memory: context.memory.clone(),
             directories: DirectoryWatch::new(container, context.bell.clone()),
             link,
+            hangs: HangProbe::new(context),
             needs_host_check: names_a_host(settings.uri()),
             events,
             has_lost_events,
@@ -135,6 +138,8 @@ impl Instances {
         self.last_failure = None;
 
         self.inventory.replace(&states);
+        self.hangs.run_round(&mut self.link, &states);
+        self.inventory.set_hung(&self.hangs.hung);
         // Forget the Ceph clusters of the instances that are gone.
         self.memory
             .retain_ceph_fsids(|uuid| self.inventory.contains(uuid));

@@ -19,7 +19,7 @@ use super::disks::{DiskReport, HostStorage, NfsMount};
 use super::domain::{Domain, Nova};
 use super::report::{DomainEvent, DomainState};
 use super::safeguards::Autostart;
-use super::state::{lifecycle, reason_name};
+use super::state::{self, lifecycle, reason_name};
 
 /// Interval at which unchanged `instance` and `power.state` samples are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
@@ -66,6 +66,9 @@ struct Instance {
     /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
     /// after such errors.
     io_error_at: Option<UtcTime>,
+    /// Who has asked for the latest shutdown, `guest` or `host`, until the next start. libvirt tells that only in an event.
+    shutdown_by: Option<&'static str>,
+    is_hung: bool,
     has_autostart_flag: bool,
     /// `None` makes the definition due to be read again.
     definition_requested_at: Option<Instant>,
@@ -119,7 +122,7 @@ impl Inventory {
         for seen in states {
             let uuid = seen.uuid;
             let mut instance = previous.remove(&uuid).unwrap_or(Instance::new(uuid));
-            instance.codes = Some(StateCodes::of(seen));
+            instance.set_codes(StateCodes::of(seen));
             self.instances.insert(uuid, instance);
         }
     }
@@ -251,6 +254,12 @@ impl Inventory {
         self.storage = storage;
     }
 
+    pub(super) fn set_hung(&mut self, hung: &BTreeSet<Uuid>) {
+        for (uuid, instance) in &mut self.instances {
+            instance.is_hung = hung.contains(uuid);
+        }
+    }
+
     pub(super) fn set_autostart(&mut self, uuid: Uuid, autostart: bool) {
         if let Some(instance) = self.instances.get_mut(&uuid) {
             instance.has_autostart_flag = autostart;
@@ -282,6 +291,10 @@ impl Inventory {
         };
         match event_name {
             "io_error" => instance.io_error_at = Some(at),
+            // libvirt ends the QEMU of a guest that has shut down with a signal, so only the first request counts.
+            "shutdown" if matches!(detail, "guest" | "host") => {
+                instance.shutdown_by.get_or_insert(detail);
+            }
             "started" | "resumed" | "stopped" => instance.io_error_at = None,
             _ => {}
         }
@@ -293,10 +306,10 @@ impl Inventory {
     pub fn verify(&mut self, seen: &DomainState, at: UtcTime) -> Option<Sample> {
         let uuid = seen.uuid;
         let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
-        let codes = Some(StateCodes::of(seen));
-        let has_changed = instance.has_unreported_disk_change || instance.codes != codes;
+        let codes = StateCodes::of(seen);
+        let has_changed = instance.has_unreported_disk_change || instance.codes != Some(codes);
         instance.has_unreported_disk_change = false;
-        instance.codes = codes;
+        instance.set_codes(codes);
         if !has_changed {
             return None;
         }
@@ -368,8 +381,17 @@ impl Instance {
             _ => {}
         }
         if let Some((state, reason)) = new_codes {
-            self.codes = Some(StateCodes { state, reason });
+            self.set_codes(StateCodes { state, reason });
         }
+    }
+
+    fn set_codes(&mut self, codes: StateCodes) {
+        if codes.state == state::RUNNING {
+            self.shutdown_by = None;
+        } else {
+            self.is_hung = false;
+        }
+        self.codes = Some(codes);
     }
 
     fn metadata(&self, host: &str, state: i64) -> Metadata {
@@ -404,7 +426,13 @@ impl Instance {
             ("reason", reason_name(state, reason).into()),
         ]);
         let project = nova.map_or("", |nova| &nova.project_id);
-        for (key, text) in [("project", project), ("event", event), ("detail", detail)] {
+        let shutdown_by = self.shutdown_by.unwrap_or_default();
+        for (key, text) in [
+            ("project", project),
+            ("event", event),
+            ("detail", detail),
+            ("shutdown_by", shutdown_by),
+        ] {
             if !text.is_empty() {
                 metadata.insert(key.to_owned(), text.into());
             }
@@ -453,6 +481,7 @@ impl Instance {
             add_flag("nvram", domain.has_nvram);
             add_flag("share", domain.has_share);
         }
+        add_flag("hung", self.is_hung);
         // The difference is negative if the wall clock has been set back since the error.
         let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
         add_flag("io_errors", self.io_error_at.is_some_and(is_recent));
@@ -774,6 +803,45 @@ mod tests {
         let sample = inventory.verify(&seen(A, RUNNING), at()).unwrap();
         assert_eq!(sample.volume, Volume::Int(1));
         assert_eq!(inventory.verify(&seen(A, RUNNING), at()), None, "unchanged");
+    }
+
+    #[test]
+    fn the_first_request_for_a_shutdown_is_reported_until_the_next_start() {
+        let event = |event: u32, detail: u32| {
+            DomainEvent::Lifecycle(event.try_into().unwrap(), detail.try_into().unwrap())
+        };
+        let by_guest = event(
+            sys::VIR_DOMAIN_EVENT_SHUTDOWN,
+            sys::VIR_DOMAIN_EVENT_SHUTDOWN_GUEST,
+        );
+        let by_signal = event(
+            sys::VIR_DOMAIN_EVENT_SHUTDOWN,
+            sys::VIR_DOMAIN_EVENT_SHUTDOWN_HOST,
+        );
+        let stopped = event(
+            sys::VIR_DOMAIN_EVENT_STOPPED,
+            sys::VIR_DOMAIN_EVENT_STOPPED_SHUTDOWN,
+        );
+        let started = event(
+            sys::VIR_DOMAIN_EVENT_STARTED,
+            sys::VIR_DOMAIN_EVENT_STARTED_BOOTED,
+        );
+        for (events, expected) in [
+            (vec![by_guest, by_signal, stopped], Some("guest")),
+            (vec![by_signal, stopped], Some("host")),
+            (vec![by_guest, stopped, started, stopped], None),
+        ] {
+            let mut inventory = Inventory::new("node", HALF_A_MINUTE);
+            for event in events {
+                inventory.happened(A, "instance-a", event, at());
+            }
+            let samples = inventory.round(clock::now(), at());
+            let state = &samples[samples.len() - 2];
+            assert_eq!(
+                state.metadata.get("shutdown_by").and_then(Value::as_str),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub mod conversion;
 pub(crate) mod disks;
 pub mod domain;
+mod hangs;
 pub mod hypervisor;
 pub mod instances;
 pub mod inventory;

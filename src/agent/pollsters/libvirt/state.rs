@@ -8,7 +8,7 @@
 use self::Effect::{Enters, Unchanged};
 
 /// `VIR_DOMAIN_RUNNING`.
-const RUNNING: i64 = 1;
+pub(super) const RUNNING: i64 = 1;
 /// `VIR_DOMAIN_PAUSED`.
 const PAUSED: i64 = 3;
 /// `VIR_DOMAIN_SHUTDOWN`: the domain is shutting down.

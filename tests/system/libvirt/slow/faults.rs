@@ -11,7 +11,7 @@ use crate::support::guest::{Guest, Key};
 use crate::support::hypervisor::Hypervisor;
 use crate::support::loopback::HOST;
 use crate::support::node::{HOUR, Node, code, descriptors, threads};
-use crate::support::{wait_for, wait_until};
+use crate::support::{LIMIT, wait_for, wait_until, wait_within};
 
 /// A short libvirt timeout in seconds, for tests in which libvirt responds quickly unless it hangs.
 const SHORT_TIMEOUT: f64 = 2.0;
@@ -457,6 +457,45 @@ fn frozen_guest_does_not_block_other_guests_with_a_short_timeout() {
     node.wait_for_more("cpu", &other.uuid, 2);
     hypervisor.thaw_qemu(&frozen.name);
     node.wait_for_more("cpu", &frozen.uuid, 2);
+    node.end(agent);
+}
+
+#[test]
+fn a_hung_qemu_and_the_origin_of_a_shutdown_are_reported() {
+    let hypervisor = Hypervisor::new();
+    let guests = ["frozen", "signalled", "halted"].map(Guest::new);
+    guests.iter().for_each(|guest| hypervisor.run(guest));
+    let [frozen, signalled, halted] = &guests;
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, 1.0);
+    let agent = node.agent();
+    node.wait_for_rounds(2);
+    let shows = |guest: &Guest, key, value: &str| {
+        node.state_metadata(&guest.uuid, key)
+            .is_some_and(|found| found.to_string().contains(value))
+    };
+
+    hypervisor.freeze_qemu(&frozen.name);
+    wait_within(2 * LIMIT, "the report of the hang", || {
+        shows(frozen, "hung", "true")
+            .then_some(())
+            .ok_or_else(String::new)
+    });
+    assert_eq!(node.state_metadata(&halted.uuid, "hung"), None);
+    hypervisor.thaw_qemu(&frozen.name);
+    wait_for("the end of the hang", || {
+        (!shows(frozen, "hung", "true")).then_some(())
+    });
+
+    hypervisor.end_qemu(&signalled.name, Signal::SIGTERM);
+    hypervisor.shut_down(&halted.name);
+    for (guest, origin) in [(signalled, "host"), (halted, "guest")] {
+        wait_for("the report of the shutdown", || {
+            let is_off = node.state("instance.state", &guest.uuid) == Some(SHUT_OFF);
+            let has_cause =
+                shows(guest, "reason", "shutdown") && shows(guest, "shutdown_by", origin);
+            (is_off && has_cause).then_some(())
+        });
+    }
     node.end(agent);
 }
 

@@ -11,9 +11,10 @@ mod failure;
 mod statistics;
 
 use std::ffi::{CString, c_int, c_void};
-use std::mem::ManuallyDrop;
+use std::mem::{ManuallyDrop, MaybeUninit};
 use std::ptr;
 use std::sync::Weak;
+use std::time::Duration;
 
 use ha_model::FailReason;
 use uuid::Uuid;
@@ -151,6 +152,38 @@ impl LibvirtConnection {
             // SAFETY: the domain is valid, and the result goes to a local variable.
             let status = unsafe { sys::virDomainGetAutostart(domain, &raw mut autostart) };
             (status == 0).then_some(autostart != 0)
+        })
+    }
+
+    /// For how long a domain's QEMU has left a query unanswered, without contacting it; None if there is no such domain.
+    pub(super) fn time_without_answer(
+        &self,
+        uuid: Uuid,
+    ) -> Result<Option<Duration>, LibvirtFailure> {
+        self.with_domain(uuid, |domain| {
+            let mut info = sys::virDomainControlInfo {
+                state: sys::VIR_DOMAIN_CONTROL_OK,
+                details: 0,
+                stateTime: 0,
+            };
+            // SAFETY: the domain is valid, and the result goes to a local variable.
+            let status = unsafe { sys::virDomainGetControlInfo(domain, &raw mut info, 0) };
+            let is_waiting = info.state == sys::VIR_DOMAIN_CONTROL_OCCUPIED;
+            let millis = if is_waiting { info.stateTime } else { 0 };
+            (status == 0).then_some(Duration::from_millis(millis))
+        })
+    }
+
+    /// Asks a domain's QEMU for its disks' counters, which involves no I/O. Blocks until it answers.
+    pub(super) fn query_qemu(&self, uuid: Uuid) -> Result<Option<()>, LibvirtFailure> {
+        self.with_domain(uuid, |domain| {
+            let mut counters = MaybeUninit::<sys::virDomainBlockStatsStruct>::uninit();
+            let size = size_of::<sys::virDomainBlockStatsStruct>();
+            // SAFETY: the domain is valid, and libvirt writes at most `size` bytes to `counters`, which is never read.
+            let status = unsafe {
+                sys::virDomainBlockStats(domain, c"".as_ptr(), counters.as_mut_ptr(), size)
+            };
+            (status == 0).then_some(())
         })
     }
 
