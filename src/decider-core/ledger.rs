@@ -29,7 +29,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, Timer,
-    VmState, seconds,
+    Verdict, VmState, seconds,
 };
 
 /// How long an agent must have seen a guest running before its start counts as successful.
@@ -55,6 +55,11 @@ const REVIEWS_PER_SURVEY: usize = 4;
 const IDLE_REVIEWS_PER_SURVEY: usize = 32;
 
 impl Incident {
+    /// Whether the guest should run, and the incident has not seen it do so since the failure.
+    pub(crate) fn awaits_run_of(&self, id: &str) -> bool {
+        self.ledger.get(id).is_some_and(Entry::should_run)
+    }
+
     /// A clause for a summary if some guest's ports or volumes were not checked; otherwise empty.
     pub(crate) fn unchecked_remark(&self) -> String {
         let entries = self.ledger.values();
@@ -194,6 +199,31 @@ pub(crate) fn record_reboot(incident: &mut Incident, reboot: Reboot, now: UtcTim
             }
         }
         incident.ledger.insert(id, Entry::new(Goal::Start, now));
+    }
+}
+
+/// Gives the goal `start` to the guests that were started so shortly before their host's reboot that only Nova knows.
+pub(crate) fn record_unreported_starts(turn: &Turn<'_>, incident: &mut Incident) {
+    let (Some(host_instances), Some(relisted_at)) =
+        (turn.fresh_host_instances(), turn.case.record.relisted_at)
+    else {
+        return;
+    };
+    if incident.verdict != Verdict::Rebooted {
+        return;
+    }
+    for server in host_instances.residents() {
+        let was_active = server.vm_state == VmState::Active
+            && server.task_state.is_none()
+            && server.updated_at.is_some_and(|at| at <= relisted_at);
+        let guest = host_instances.own_guest(&server.id);
+        let is_down_since_boot = guest.is_some_and(|guest| {
+            guest.is_current && !guest.is_active() && guest.since <= relisted_at
+        });
+        if was_active && is_down_since_boot && !turn.fleet.excuses.contains_key(&server.id) {
+            let entry = incident.ledger.entry(server.id.clone());
+            entry.or_insert(Entry::new(Goal::Start, turn.timer.now));
+        }
     }
 }
 

@@ -52,6 +52,7 @@ mod turn;
 use std::time::Duration;
 
 pub use self::data::actions::*;
+pub use self::data::audit::{Audit, AuditScope, GuestAccount, GuestExcuse, StoredExcuse};
 pub use self::data::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
 pub use self::data::boot_risk::{BootRisk, RiskKind};
 pub use self::data::causes::{Cause, Opener};

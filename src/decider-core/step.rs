@@ -100,14 +100,17 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         timer,
         &mut output,
     );
+    alarm::audit::advance(policy, &mut state, facts, &to_process.hosts, timer);
     alarm::inspection::advance(policy, &mut state, facts, &to_process.hosts, timer);
-    alarm::record::update(&mut state, facts, timer, &mut output.report);
+    alarm::record::update(policy, &mut state, facts, timer, &mut output.report);
     // The reads for the whole fleet come last, because the turns determine how soon some of them are due.
     read_fleet(&mut state, facts, timer, output.listing_interval);
 
     let mut report = output.report;
     if state.stored.fleet != fleet_before {
-        report.writes.push(Write::Fleet(state.stored.fleet.clone()));
+        report
+            .writes
+            .push(Write::Fleet(state.stored.fleet.clone().into()));
     }
     report.answers = merge_responses(output.responses);
     Decision {
@@ -138,6 +141,8 @@ fn apply_evidence_and_replies(
         );
         if alarm::inspection::has_sent(state, &request) {
             alarm::inspection::record_reply(state, facts, &request, &finished, timer);
+        } else if matches!(request.action, Action::Audit { .. }) {
+            alarm::audit::record(state, facts, finished, timer, report);
         } else {
             record_reply(policy, state, facts, request, finished, report);
         }

@@ -71,9 +71,10 @@ impl Vocabulary {
         match *earlier {
             [] => {
                 let names = self.hosts.iter().chain(&self.instances).map(String::as_str);
-                one_of(names.chain(["command", "decider", "drain", "drill"]))
+                one_of(names.chain(["cloud", "command", "decider", "drain", "drill"]))
             }
             ["command"] => one_of(["done", "refused", "explained"]),
+            ["cloud"] => one_of(["event"]),
             ["decider"] => one_of(["hand_over"]),
             ["drain"] => one_of(["refused"]),
             [subject] if self.hosts.contains(subject) => one_of(HOST_FACTS.split_whitespace()),

@@ -148,6 +148,10 @@ pub(super) fn project(token: &Value) -> Option<Project> {
     })
 }
 
+pub(super) fn user_id(token: &Value) -> Option<String> {
+    string_at(token, "/token/user/id").map(str::to_owned)
+}
+
 pub(super) fn has_role(token: &Value, name: &str) -> bool {
     let Some(roles) = token.pointer("/token/roles").and_then(Value::as_array) else {
         return false;

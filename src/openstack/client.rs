@@ -62,6 +62,7 @@ struct Session {
     service: Api,
     token: HeaderValue,
     project: Option<Project>,
+    user_id: Option<String>,
     has_service_role: bool,
     service_types: BTreeSet<String>,
     logged_in_at: Instant,
@@ -193,6 +194,11 @@ impl Client {
         Ok(self.ensure_session(self.deadline()).await?.project.clone())
     }
 
+    /// The ID of the token's user.
+    pub async fn user_id(&self) -> Result<Option<String>, Error> {
+        Ok(self.ensure_session(self.deadline()).await?.user_id.clone())
+    }
+
     /// Whether the token has the role `service`.
     pub async fn has_service_role(&self) -> Result<bool, Error> {
         Ok(self.ensure_session(self.deadline()).await?.has_service_role)
@@ -317,6 +323,7 @@ impl Client {
             service: Api::open(service_root, tls, connect_timeout).await?,
             token,
             project: auth::project(&response.body),
+            user_id: auth::user_id(&response.body),
             has_service_role: auth::has_role(&response.body, "service"),
             service_types: catalog::service_types(&response.body),
             logged_in_at,

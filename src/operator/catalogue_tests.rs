@@ -6,12 +6,12 @@ use std::path::Path;
 
 use ha_decider_core::coverage::{HostFailure, Protection};
 use ha_decider_core::outages::{OutageCause, OutageState};
-use ha_decider_core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
+use ha_decider_core::{Ending, Gate, GuestExcuse, InstanceState, Mode, NeedCode, Phase, Verdict};
 use ha_status::ProblemKind;
 use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
-const SOURCES: [&str; 13] = [
+const SOURCES: [&str; 14] = [
     "../status",
     "../status/events",
     "../status/fleet",
@@ -20,6 +20,7 @@ const SOURCES: [&str; 13] = [
     "../status/text",
     "../standalone/demo",
     "failover_events.rs",
+    "guest_account.rs",
     "incident_instances.rs",
     "incident_summary.rs",
     "dashboard",
@@ -54,6 +55,7 @@ fn decider_keys() -> Vec<String> {
         )
         .chain(OutageCause::ALL.map(|name| format!("cause-{name}")))
         .chain(OutageState::ALL.map(|name| format!("outage-{name}")))
+        .chain(GuestExcuse::ALL.map(|name| format!("excuse-{name}")))
         .chain(HostFailure::ALL.map(|name| format!("failure-{name}")))
         .chain(Protection::ALL.map(|name| format!("protection-{name}")))
         .collect()

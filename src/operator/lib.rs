@@ -12,6 +12,7 @@ pub mod dashboard;
 pub mod doctor;
 mod failover_events;
 mod fleet_status;
+mod guest_account;
 mod incident_instances;
 mod incident_summary;
 mod outages;

@@ -1,23 +1,24 @@
-//! Reads the guests of the hosts that show a sign of trouble, and keeps what the rule finds.
+//! Reads the guests of the hosts that show a sign of trouble, and keeps what is found.
 //!
-//! One query for the whole fleet names the hosts on which a guest has stopped, vanished or had I/O errors. Hosts without
-//! storage or without usable readings are added from the facts, and so are the destinations of unsuccessful moves
-//! from an inspected host. An inspection reads the agent's list, and then surveys the host. It is repeated for as long
-//! as a guest is down, or may be.
+//! One query for the whole fleet names the hosts on which a guest has stopped, vanished, paused, hung or had I/O errors.
+//! Hosts without storage or without usable readings are added from the facts, and the audit adds any others. An
+//! inspection reads the agent's list, and then surveys the host. It is repeated for as long as a guest is down, or may
+//! be.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha_model::{UnknownReason, UtcTime};
-
-use super::rule::Evidence;
+use super::findings::Evidence;
+use super::standing::lacks_collector;
+use super::timing;
+use crate::data::timer::after;
 use crate::memory::requests::Finished;
 use crate::memory::state::State;
 use crate::memory::storage_loss::has_lost_storage;
 use crate::memory::watch::{DownGuest, Trouble, WatchedHost};
 use crate::{
-    Action, Facts, Host, INTERRUPTION_AGE_MAX, Incident, Migration, Mode, Outcome, Phase, Policy,
-    Request, Storage, Survey, Timer, Verdict, seconds,
+    Action, CRASH_AGE_MAX, Facts, Goal, Host, Incident, Outcome, Policy, Request, Survey, Timer,
+    WAIT_MAX, seconds,
 };
 
 /// The interval between listings of the hosts with troubled guests.
@@ -46,7 +47,7 @@ pub(crate) fn record_listing(state: &mut State, finished: Finished<&Outcome>) {
     };
     for (name, at) in trouble {
         if watch.trouble.get(name) != Some(at) {
-            watched(&mut watch.hosts, name, finished.at).has_news = true;
+            watch.host(name, finished.at).has_news = true;
         }
     }
     watch.trouble.clone_from(trouble);
@@ -104,52 +105,70 @@ pub(crate) fn advance(
         let requests = &mut state.requests;
         requests.send_for_fleet_unless_pending(Action::ListGuestTrouble, timer.now);
     }
-    for (name, _) in hosts.iter().filter(|(_, host)| may_hide_trouble(host)) {
-        watched(&mut state.watch.hosts, name, timer.now);
+    let troubled = hosts.iter().filter(|(_, host)| may_hide_trouble(host));
+    for name in troubled
+        .map(|(name, _)| *name)
+        .chain(state.stored.incidents.keys())
+    {
+        state.watch.host(name, timer.now);
     }
     for (name, alarm) in &state.stored.alarms {
         if !state.watch.hosts.get(name).is_some_and(has_been_inspected) {
-            resume(watched(&mut state.watch.hosts, name, timer.now), alarm);
+            resume(state.watch.host(name, timer.now), alarm);
         }
     }
+    keep_excuses_through_evacuations(state, timer);
     let mut all_watched = std::mem::take(&mut state.watch.hosts);
     all_watched.retain(|name, watched| {
         // A pending request must stay known, or its reply would be taken for that of the host's turn.
         let Some(host) = facts.hosts.get(name) else {
+            watched.down.clear();
             return watched.pending.is_some();
         };
-        if is_left_to_others(policy, state, name, host) {
-            // The host is inspected afresh once that has ended.
-            *watched = WatchedHost {
-                since: timer.now,
-                has_news: true,
-                is_left_to_others: true,
-                pending: watched.pending,
-                ..WatchedHost::default()
-            };
-            return true;
-        }
-        watched.is_left_to_others = false;
-        if matches!(host.storage, Storage::Reachable { .. }) {
-            forget_storage_loss(watched);
-        }
+        await_incident(watched, timing::failover(policy, state, facts, name), timer);
         let is_busy = watched.pending.is_some() || watched.list.is_some();
-        let has_open_question = watched.has_news || watched.is_unsettled || may_hide_trouble(host);
+        let has_open_question =
+            watched.has_news || watched.is_unsettled || needs_watching(state, name, host);
         is_busy || has_open_question || !watched.down.is_empty()
     });
     send_due_requests(state, facts, &mut all_watched, timer);
     state.watch.hosts = all_watched;
 }
 
-fn watched<'a>(
-    hosts: &'a mut BTreeMap<String, WatchedHost>,
-    name: &str,
-    now: UtcTime,
-) -> &'a mut WatchedHost {
-    hosts.entry(name.to_owned()).or_insert(WatchedHost {
-        since: now,
-        ..WatchedHost::default()
-    })
+/// Puts the inspection off during a failover, until its guests are nearly due for an alarm. Most failovers end sooner,
+/// and their reads should not have to compete with these.
+fn await_incident(watched: &mut WatchedHost, failover: Option<&Incident>, timer: Timer) {
+    watched.awaits_incident = false;
+    let Some(incident) = failover else {
+        return;
+    };
+    if !watched.down.is_empty() {
+        return;
+    }
+    let since = watched.troubled_since.unwrap_or(incident.failed_at);
+    if !timer.has_passed(since, WAIT_MAX.saturating_sub(INSPECTION_DELAY)) {
+        watched.awaits_incident = true;
+        watched.has_news = true;
+    }
+    if watched.awaits_incident || !has_been_inspected(watched) {
+        watched.troubled_since = Some(since);
+    }
+}
+
+/// An evacuation starts an instance that is in error, and the decider then stops it. That run ends no excuse.
+fn keep_excuses_through_evacuations(state: &mut State, timer: Timer) {
+    let stored = &mut state.stored;
+    let entries = stored
+        .incidents
+        .values()
+        .flat_map(|incident| &incident.ledger);
+    for (id, _) in entries.filter(|(_, entry)| entry.goal == Goal::Stop) {
+        if let Some(excuse) = stored.fleet.excuses.get_mut(id)
+            && excuse.at < after(timer.now, INSPECTION_INTERVAL)
+        {
+            excuse.at = after(timer.now, INSPECTION_INTERVAL_MAX);
+        }
+    }
 }
 
 fn has_been_inspected(watched: &WatchedHost) -> bool {
@@ -160,47 +179,33 @@ fn has_been_inspected(watched: &WatchedHost) -> bool {
 fn resume(watched: &mut WatchedHost, alarm: &Incident) {
     watched.has_news = true;
     for (id, entry) in &alarm.ledger {
+        let trouble = if entry.is_unchecked {
+            Trouble::Unwatched
+        } else {
+            Trouble::Gone
+        };
         watched.down.entry(id.clone()).or_insert(DownGuest {
             name: id.clone(),
-            trouble: Trouble::Gone,
-            since: entry.since,
+            ..DownGuest::new(trouble, entry.since)
         });
     }
 }
 
-/// Whether the host's guests may be down without any report of theirs showing it. An outage of the collectors says
-/// nothing about a host, and has alerts of its own.
+/// Whether the host's guests may be down without any report of theirs showing it.
 fn may_hide_trouble(host: &Host) -> bool {
-    let reason = host.heartbeat.unknown_reason();
-    let lacks_readings = !host.is_alive() && !reason.is_some_and(UnknownReason::is_of_collector);
-    host.is_compute && (lacks_readings || has_lost_storage(host) || host.do_only_probes_fail)
+    host.is_compute && !host.is_healthy() && !lacks_collector(host)
 }
 
-/// Whether an operator has taken the host over, or a failover is working on it and escalates whatever holds it up.
-fn is_left_to_others(policy: &Policy, state: &State, name: &str, host: &Host) -> bool {
-    let record = state.stored.hosts.get(name);
-    if record.is_some_and(|record| record.is_abandoned) {
-        return true;
-    }
+/// Whether the host is inspected although nothing new has happened. A fenced host is, until its guests have run.
+fn needs_watching(state: &State, name: &str, host: &Host) -> bool {
     let Some(incident) = state.stored.incidents.get(name) else {
-        return false;
+        return may_hide_trouble(host);
     };
-    let memory = state.host_memories.get(name);
-    let verdict = memory.and_then(|memory| memory.observed.verdict());
-    let is_failing_over = match incident.phase {
-        Phase::Failed => verdict.is_some_and(Verdict::is_failure) || !incident.needs.is_empty(),
-        Phase::Releasing | Phase::Degraded | Phase::Draining | Phase::Drained => false,
-        _ => true,
-    };
-    is_failing_over && policy.mode_for(host, state.services.of(name)) != Mode::Observe
-}
-
-fn forget_storage_loss(watched: &mut WatchedHost) {
-    let count = watched.down.len();
-    watched
-        .down
-        .retain(|_, guest| !matches!(guest.trouble, Trouble::StorageLost | Trouble::ProbesFail));
-    watched.has_news |= watched.down.len() < count;
+    let awaits_a_start = incident
+        .ledger
+        .values()
+        .any(|entry| entry.goal == Goal::Start);
+    awaits_a_start || (incident.fenced_at.is_none() && may_hide_trouble(host))
 }
 
 fn send_due_requests(
@@ -219,9 +224,9 @@ fn send_due_requests(
             running += 1;
         } else if watched.list.is_some() {
             running += 1;
-            let action = survey_action(state, name, host, watched);
+            let action = survey_action(state, name, host, watched, timer);
             send(state, name, watched, action, timer);
-        } else if is_due(watched, timer) && !watched.is_left_to_others {
+        } else if is_due(watched, host, timer) && !watched.awaits_incident {
             due.push((name, watched));
         }
     }
@@ -235,26 +240,61 @@ fn send_due_requests(
     }
 }
 
-fn is_due(watched: &WatchedHost, timer: Timer) -> bool {
-    if watched.has_news {
+fn is_due(watched: &WatchedHost, host: &Host, timer: Timer) -> bool {
+    let may_be_over =
+        |guest: &DownGuest| guest.runs_again || (guest.trouble.is_of_host() && host.is_healthy());
+    if watched.has_news || watched.down.values().any(may_be_over) {
         return timer.is_due(watched.inspected_at, INSPECTION_INTERVAL);
     }
     let watched_for = timer.age(watched.since);
-    let interval = (watched_for / 10).clamp(INSPECTION_INTERVAL, INSPECTION_INTERVAL_MAX);
+    // An alarm needs a recent inspection, and its guest may run at any moment.
+    let is_alarm_near = watched
+        .down
+        .values()
+        .any(|guest| guest.escalated_at.is_none());
+    let longest = if is_alarm_near {
+        2 * INSPECTION_INTERVAL
+    } else {
+        INSPECTION_INTERVAL_MAX
+    };
+    let interval = (watched_for / 10).clamp(INSPECTION_INTERVAL, longest);
     let has_begun = has_been_inspected(watched) || watched_for >= INSPECTION_DELAY;
     has_begun && timer.is_due(watched.inspected_at, interval)
 }
 
-/// Nova is not asked about a host that has lost its storage, since that may be every host of the cloud.
-fn survey_action(state: &State, name: &str, host: &Host, watched: &WatchedHost) -> Action {
-    let nova_host = if watched.has_nova_failed || has_lost_storage(host) {
+/// Nova is not asked about an unfenced host that has lost its storage, since that may be every host of the cloud.
+fn survey_action(
+    state: &State,
+    name: &str,
+    host: &Host,
+    watched: &WatchedHost,
+    timer: Timer,
+) -> Action {
+    let incident = state.stored.incidents.get(name);
+    let is_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
+    let spares_nova = has_lost_storage(host) && !is_fenced && !watched.needs_nova;
+    let nova_host = if watched.has_nova_failed || spares_nova {
         None
     } else {
         state.services.of(name).map(|service| service.host.clone())
     };
+    // These instances may have left the host, or be missing from an incomplete listing.
+    let mut instances: BTreeSet<&String> = watched.down.keys().collect();
+    if let Some(incident) = incident {
+        let ids = incident.ledger.keys();
+        instances.extend(ids.filter(|id| incident.awaits_run_of(id)));
+    }
+    if !is_fenced && let Some(list) = &watched.list {
+        let troubled = list.guests.iter().filter(|guest| {
+            let ran_until = guest.ran_until;
+            let has_just_stopped = ran_until.is_some_and(|at| timer.is_within(at, CRASH_AGE_MAX));
+            has_just_stopped || (guest.is_active() && !(guest.works() && host.is_healthy()))
+        });
+        instances.extend(troubled.map(|guest| &guest.instance));
+    }
     Action::Survey {
         nova_host,
-        instances: Vec::new(),
+        instances: instances.into_iter().cloned().collect(),
         traced: watched.traced.iter().cloned().collect(),
     }
 }
@@ -264,68 +304,52 @@ fn send(state: &mut State, name: &str, watched: &mut WatchedHost, action: Action
     watched.pending = Some(state.requests.last_id());
 }
 
-/// Applies the rule to a completed inspection.
+/// Judges the guests of a completed inspection.
 fn conclude(state: &mut State, facts: &Facts, name: &str, survey: &Survey, timer: Timer) {
-    let (Some(watched), Some(host)) = (state.watch.hosts.get_mut(name), facts.hosts.get(name))
-    else {
+    let Some(mut watched) = state.watch.hosts.remove(name) else {
         return;
     };
     let list = watched.list.take().unwrap_or_default();
     let evidence = Evidence {
         name,
-        host,
-        service: state.services.of(name),
         list: &list,
         survey,
-        traced: &watched.traced,
-        record: state.stored.hosts.get(name),
-        known: &watched.down,
-        inspected_at: watched.inspected_at,
+        watched: &watched,
+        state,
+        facts,
         timer,
     };
-    let mut findings = evidence.findings();
-    let departures = evidence.unsuccessful_departures();
+    let findings = evidence.findings();
+    findings.notes.apply(state);
+    state.watch.unlisted.extend(findings.unlisted);
+
     let lacks_nova = survey.nova.is_none() && facts.decider.has_nova;
-    if lacks_nova {
-        // Only Nova can show that these are back, or that their owners have stopped the others.
-        let known = watched.down.iter();
-        for (id, guest) in
-            known.filter(|(_, guest)| matches!(guest.trouble, Trouble::Gone | Trouble::Stray))
-        {
-            findings.down.entry(id.clone()).or_insert(guest.clone());
-        }
-        findings.down.retain(|id, guest| {
-            let is_stopped = matches!(guest.trouble, Trouble::Crashed | Trouble::Rebooted);
-            !is_stopped || watched.has_nova_failed || watched.down.contains_key(id)
-        });
-    }
-    let is_nova_awaited =
-        watched.has_nova_failed || state.services.listing.is_none() || has_lost_storage(host);
+    let is_nova_awaited = watched.has_nova_failed
+        || state.services.listing.is_none()
+        || facts.hosts.get(name).is_some_and(has_lost_storage);
     watched.is_unsettled = findings.is_unsettled || (lacks_nova && is_nova_awaited);
-    watched.has_news |= !findings.unexplained.is_empty();
+    if !lacks_nova {
+        watched.needs_nova = false;
+        watched
+            .traced
+            .retain(|id| findings.down.contains_key(id) || !was_traced(survey, id));
+    }
+    if !findings.unexplained.is_empty() {
+        watched.has_news = true;
+        watched.needs_nova = true;
+    } else if !watched.is_unsettled {
+        watched.troubled_since = None;
+    }
     watched.traced.extend(findings.unexplained);
-    watched.accepted.retain(|id| findings.down.contains_key(id));
     watched.down = findings.down;
     watched.stopped_by_resize = findings.stopped_by_resize;
     watched.has_nova_failed = false;
     watched.inspected_at = Some(timer.now);
-    follow_departures(state, departures, timer);
+    state.watch.hosts.insert(name.to_owned(), watched);
 }
 
-/// Has the destination of each move inspected once. Nova may have the instance there although its guest has never
-/// arrived, and that host's agent then has nothing to report.
-fn follow_departures(state: &mut State, departures: Vec<Migration>, timer: Timer) {
-    let watch = &mut state.watch;
-    watch
-        .followed_moves
-        .retain(|_, at| timer.is_within(*at, INTERRUPTION_AGE_MAX));
-    for migration in departures {
-        let key = (migration.instance, migration.id);
-        if let Some(destination) = &migration.destination
-            && let Some((name, _)) = state.services.find(destination)
-            && watch.followed_moves.insert(key, timer.now).is_none()
-        {
-            watched(&mut watch.hosts, name, timer.now).has_news = true;
-        }
-    }
+/// Whether the survey has read the instance's action history, or has shown that it no longer exists.
+fn was_traced(survey: &Survey, id: &str) -> bool {
+    let mut servers = survey.nova.iter().flat_map(|inventory| &inventory.servers);
+    !servers.any(|server| server.id == id && server.is_stopped_by_user.is_none())
 }

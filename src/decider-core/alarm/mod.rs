@@ -6,10 +6,16 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | `audit` | the listing of all instances, which finds what no sign shows |
 //! | `inspection` | which hosts are read, and when |
-//! | `rule` | which guests of such a host are down |
+//! | `findings` | which guests of such a host are down, and since when |
+//! | `standing` | whether one instance runs, is excused or is down |
+//! | `timing` | when a guest that is down gets its alarm |
 //! | `record` | opening, updating and closing the alarms |
 
+pub(super) mod audit;
+mod findings;
 pub(super) mod inspection;
 pub(super) mod record;
-mod rule;
+mod standing;
+mod timing;

@@ -1,50 +1,46 @@
 //! Opens, updates and closes the alarms, and answers the commands that name one.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use ha_model::Name;
 
 use super::inspection::INSPECTION_INTERVAL;
+use super::timing;
 use crate::memory::state::State;
-use crate::memory::watch::{DownGuest, Trouble};
+use crate::memory::watch::DownGuest;
 use crate::{
-    Closure, Command, Ending, Entry, Event, EventKind, Facts, Goal, Incident, Need, NeedCode,
-    Order, Phase, Report, Response, Stored, Timer, Verdict, Write, name_list, seconds,
+    Closure, Command, Ending, Entry, Event, EventKind, Facts, Goal, GuestExcuse, Incident, Need,
+    NeedCode, Order, Policy, Report, Response, Stored, StoredExcuse, Timer, Verdict, Write,
+    name_list,
 };
-
-/// How long a guest is down before its alarm opens. An agent lists its guests every 30 s, and the decider looks for
-/// trouble every 15 s, so the alarm comes within two minutes. A dead host first takes Nova a minute to notice.
-const DOWN_MAX: Duration = seconds(75);
-
-/// The hosts of a shared outage notice it a few seconds apart. So when one alarm opens, those that are due within this
-/// time open too, and one notification carries them all.
-const GATHER_SLACK: Duration = seconds(20);
 
 /// The guests of one host that its alarm names, by instance ID.
 type Overdue = BTreeMap<String, DownGuest>;
 
 /// Brings the alarms in line with the latest inspections.
-pub(crate) fn update(state: &mut State, facts: &Facts, timer: Timer, report: &mut Report) {
+pub(crate) fn update(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    timer: Timer,
+    report: &mut Report,
+) {
+    timing::update(policy, state, facts, timer, report);
     let mut names = state.watch.hosts.keys();
-    let is_any_opening = names.any(|name| {
-        !state.stored.alarms.contains_key(name) && !overdue(state, name, DOWN_MAX, timer).is_empty()
-    });
-    let limit = if is_any_opening {
-        DOWN_MAX.saturating_sub(GATHER_SLACK)
-    } else {
-        DOWN_MAX
-    };
+    let is_gathering = names.any(|name| !newly_due(state, name, false, timer).is_empty());
     let mut by_host: BTreeMap<String, Overdue> = BTreeMap::new();
-    for name in state.watch.hosts.keys().chain(state.stored.alarms.keys()) {
-        by_host.insert(name.clone(), overdue(state, name, limit, timer));
+    for name in state.stored.alarms.keys() {
+        by_host.insert(name.clone(), still_down(state, name));
+    }
+    if is_gathering {
+        add_newly_due(state, &mut by_host, timer);
     }
     for (name, guests) in by_host {
         let alarm = state.stored.alarms.get(&name).cloned();
         match alarm {
             Some(alarm) if guests.is_empty() => {
                 // It is not `recovered`: nothing has checked the guests, which may still wait for their storage.
-                let why = describe_end(state, &alarm);
+                let why = "no guest is known to be down any more";
                 close(
                     &mut state.stored,
                     alarm,
@@ -78,8 +74,16 @@ pub(crate) fn answer(
             "incident {id} only reports guests that are down; repair them, or abandon it"
         )));
     }
-    if let Some(watched) = state.watch.hosts.get_mut(&alarm.host) {
-        watched.accepted.extend(alarm.ledger.keys().cloned());
+    for (id, entry) in &alarm.ledger {
+        let excuse = StoredExcuse {
+            excuse: GuestExcuse::Operator,
+            at: timer.now,
+            is_for_risk: entry.is_unchecked,
+        };
+        state.stored.fleet.excuses.insert(id.clone(), excuse);
+        for watched in state.watch.hosts.values_mut() {
+            watched.down.remove(id);
+        }
     }
     let why = format!("abandoned by {}", command.author());
     close(
@@ -95,18 +99,6 @@ pub(crate) fn answer(
     )))
 }
 
-/// Says why an alarm no longer names a guest.
-fn describe_end(state: &State, alarm: &Incident) -> &'static str {
-    let watched = state.watch.hosts.get(&alarm.host);
-    let is_host_taken_over = watched.is_some_and(|watched| watched.is_left_to_others);
-    let mut guests = alarm.ledger.keys();
-    if is_host_taken_over || guests.any(|id| is_being_started(&state.stored, id)) {
-        "another incident has taken its guests over"
-    } else {
-        "no guest is known to be down any more"
-    }
-}
-
 fn named_alarm<'a>(stored: &'a Stored, order: &Order) -> Option<&'a Incident> {
     let ids = match order {
         Order::Approve { incidents, .. } => incidents.as_slice(),
@@ -118,31 +110,49 @@ fn named_alarm<'a>(stored: &'a Stored, order: &Order) -> Option<&'a Incident> {
     stored.alarms.values().find(|alarm| ids.contains(&alarm.id))
 }
 
-/// Returns the host's guests that are in its alarm and still down, or that have been down for `limit`.
-fn overdue(state: &State, name: &str, limit: Duration, timer: Timer) -> Overdue {
-    let Some(watched) = state.watch.hosts.get(name) else {
-        return Overdue::new();
-    };
-    let alarm = state.stored.alarms.get(name);
-    let is_confirmed = !timer.is_due(watched.inspected_at, 2 * INSPECTION_INTERVAL);
+/// Returns the guests of the host's alarm that are still down.
+fn still_down(state: &State, name: &str) -> Overdue {
     let mut guests = Overdue::new();
-    for (id, guest) in &watched.down {
-        let is_named = alarm.is_some_and(|alarm| alarm.ledger.contains_key(id));
-        let is_due = is_confirmed && timer.observed_for(guest.since) >= limit;
-        let is_known_to_operator =
-            watched.accepted.contains(id) || is_being_started(&state.stored, id);
-        if (is_named || is_due) && !is_known_to_operator {
-            guests.insert(id.clone(), guest.clone());
-        }
+    if let (Some(watched), Some(alarm)) =
+        (state.watch.hosts.get(name), state.stored.alarms.get(name))
+    {
+        guests.clone_from(&watched.down);
+        guests.retain(|id, guest| {
+            let entry = alarm.ledger.get(id);
+            entry.is_some_and(|entry| entry.since == guest.since)
+        });
     }
     guests
 }
 
-/// Whether an incident is starting the guest, and escalates it if that fails.
-fn is_being_started(stored: &Stored, id: &str) -> bool {
-    let mut incidents = stored.incidents.values();
-    incidents
-        .any(|incident| incident.phase != Phase::Failed && incident.goal(id) == Some(Goal::Start))
+/// Returns the host's guests that need an alarm now. A recent inspection must have confirmed that they are down.
+fn newly_due(state: &State, name: &str, is_gathering: bool, timer: Timer) -> Overdue {
+    let Some(watched) = state.watch.hosts.get(name) else {
+        return Overdue::new();
+    };
+    if timer.is_due(watched.inspected_at, 2 * INSPECTION_INTERVAL) {
+        return Overdue::new();
+    }
+    watched
+        .down
+        .iter()
+        .filter(|(_, guest)| timing::is_due(&state.watch, guest, is_gathering, timer))
+        .map(|(id, guest)| (id.clone(), guest.clone()))
+        .collect()
+}
+
+/// Adds the guests that are due, or nearly so, to their hosts' alarms. One that has moved is named by only one.
+fn add_newly_due(state: &mut State, by_host: &mut BTreeMap<String, Overdue>, timer: Timer) {
+    let mut due = BTreeMap::new();
+    for name in state.watch.hosts.keys() {
+        for (id, guest) in newly_due(state, name, true, timer) {
+            due.insert(id, (name.clone(), guest));
+        }
+    }
+    for (id, (name, guest)) in due {
+        timing::note_alarm(&mut state.watch, &guest, timer.now);
+        by_host.entry(name).or_default().insert(id, guest);
+    }
 }
 
 fn open(
@@ -167,7 +177,7 @@ fn open(
     }
 }
 
-/// Makes the alarm name these guests. The operator is notified only if one of them is new.
+/// Makes the alarm name these guests. The operator is notified only if one of them is new, or was only at risk before.
 fn escalate(
     stored: &mut Stored,
     mut alarm: Incident,
@@ -175,17 +185,21 @@ fn escalate(
     timer: Timer,
     report: &mut Report,
 ) {
-    if guests.keys().eq(alarm.ledger.keys()) {
+    let new_guest = guests.iter().find(|(id, guest)| {
+        let entry = alarm.ledger.get(*id);
+        entry.is_none_or(|entry| entry.is_unchecked && !guest.trouble.is_risk())
+    });
+    if new_guest.is_none() && guests.len() == alarm.ledger.len() {
         return;
     }
-    let new_guest = guests
-        .iter()
-        .find(|(id, _)| !alarm.ledger.contains_key(*id));
     let Some((id, example)) = new_guest.or(guests.first_key_value()) else {
         return;
     };
     let names: Vec<&str> = guests.values().map(|guest| guest.name.as_str()).collect();
     let mut why = example.trouble.describe().to_owned();
+    if example.has_task {
+        why += ", and Nova has not finished its task";
+    }
     let restart = stored
         .hosts
         .get(&alarm.host)
@@ -193,7 +207,7 @@ fn escalate(
     if let Some(obstacle) = restart.and_then(|entry| entry.obstacle.as_ref()) {
         why += &format!(", and is not restarted yet: {obstacle}");
     }
-    let state = if example.trouble == Trouble::ProbesFail {
+    let state = if example.trouble.is_risk() {
         "at risk"
     } else {
         "down"
@@ -212,9 +226,13 @@ fn escalate(
         journal(&alarm, EventKind::NeedsOperator, message, timer, report);
     }
     alarm.needs = vec![need];
+    let entry = |guest: &DownGuest| Entry {
+        is_unchecked: guest.trouble.is_risk(),
+        ..Entry::new(Goal::Running, guest.since)
+    };
+    let guests = guests.iter();
     alarm.ledger = guests
-        .iter()
-        .map(|(id, guest)| (id.clone(), Entry::new(Goal::Running, guest.since)))
+        .map(|(id, guest)| (id.clone(), entry(guest)))
         .collect();
     store(stored, alarm, report);
 }

@@ -15,7 +15,7 @@ use crate::{Mode, name_list};
 /// The reasons that concern the decider's access to the cloud.
 const CLOUD_REASONS: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
 
-/// The reasons that prevent fencing of individual hosts.
+/// The reasons that prevent fencing of individual hosts. A host without readings gets an alarm instead.
 const HOST_REASONS: [Reason; 11] = [
     Reason::MasakariUnread,
     Reason::NoAgent,
@@ -29,6 +29,9 @@ const HOST_REASONS: [Reason; 11] = [
     Reason::NoTargetHost,
     Reason::PowerOffLimit,
 ];
+
+/// The reasons that make a host's boot unsafe, so that it would have to stay off.
+const SAFEGUARD_REASONS: [Reason; 2] = [Reason::AutostartPossible, Reason::MountNotRequired];
 
 /// Something that would stop a failover now.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -45,7 +48,10 @@ pub struct Blocker {
 impl Blocker {
     /// Returns the coverage reasons that count as blockers.
     pub fn reasons() -> impl Iterator<Item = Reason> {
-        CLOUD_REASONS.into_iter().chain(HOST_REASONS)
+        CLOUD_REASONS
+            .into_iter()
+            .chain(HOST_REASONS)
+            .chain(SAFEGUARD_REASONS)
     }
 }
 
@@ -87,13 +93,15 @@ impl AffectedHosts<'_> {
     fn to_blocker(&self) -> Blocker {
         let finding = self.first_finding;
         let names = name_list(&self.hosts);
+        let effect = if SAFEGUARD_REASONS.contains(&finding.reason) {
+            "lack a safeguard"
+        } else {
+            "would not be recovered"
+        };
         Blocker {
             code: finding.reason.to_string(),
             is_of_cloud: CLOUD_REASONS.contains(&finding.reason),
-            message: format!(
-                "instances on {names} would not be recovered: {}",
-                finding.message
-            ),
+            message: format!("instances on {names} {effect}: {}", finding.message),
             remedy: finding.remedy.clone(),
         }
     }

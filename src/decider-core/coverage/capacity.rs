@@ -88,17 +88,17 @@ impl<'a> FreeCapacity<'a> {
         policy: &Policy,
     ) {
         let mut free = self.left_after_failure(&[host].into());
-        let servers = instances.iter().map(|instance| &instance.workload.server);
+        let servers = instances.iter().map(|instance| instance.server);
         let evacuation_order = ranks(servers, policy);
         instances.sort_by_cached_key(|instance| {
-            let id = instance.workload.server.id.as_str();
+            let id = instance.server.id.as_str();
             (evacuation_order.get(id), id)
         });
         for instance in instances {
             if !instance.is_evacuable() {
                 continue;
             }
-            let size = instance.workload.server.size;
+            let size = instance.server.size;
             let is_placed = size.take_from_first_fit(&mut free);
             if is_placed {
                 continue;
@@ -158,7 +158,7 @@ impl<'a> FreeCapacity<'a> {
         let instance_sizes = instances
             .iter()
             .filter(|instance| instance.is_evacuable())
-            .map(|instance| instance.workload.server.size)
+            .map(|instance| instance.server.size)
             .collect();
         HostCapacity {
             free,
@@ -209,11 +209,8 @@ impl Resources {
 
 fn average_size(cloud: &Cloud) -> Resources {
     let average = |amount_of: fn(Resources) -> u64| {
-        let amounts = cloud
-            .workloads
-            .iter()
-            .map(|workload| amount_of(workload.server.size));
-        amounts.fold(0, u64::saturating_add) / cloud.workloads.len().max(1) as u64
+        let amounts = cloud.servers.iter().map(|server| amount_of(server.size));
+        amounts.fold(0, u64::saturating_add) / cloud.servers.len().max(1) as u64
     };
     Resources {
         cpus: average(|size| size.cpus),

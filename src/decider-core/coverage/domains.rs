@@ -34,9 +34,9 @@ impl DomainSimulation<'_> {
                 hosts_by_domain.entry(domain).or_default().insert(name);
             }
         }
-        let workloads = input.cloud.workloads.iter();
-        let instance_sizes: HashMap<&str, Resources> = workloads
-            .map(|workload| (workload.server.id.as_str(), workload.server.size))
+        let servers = input.cloud.servers.iter();
+        let instance_sizes: HashMap<&str, Resources> = servers
+            .map(|server| (server.id.as_str(), server.size))
             .collect();
         hosts_by_domain
             .iter()

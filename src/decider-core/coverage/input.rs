@@ -27,7 +27,7 @@ pub struct Input {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cloud {
     pub services: Vec<Service>,
-    pub workloads: Vec<Workload>,
+    pub servers: Vec<Server>,
     /// Why the `evacuable` marks of aggregates or images could not be read.
     pub unread_marks: BTreeMap<MarkSource, String>,
     /// The service types in Keystone's catalog.
@@ -38,14 +38,4 @@ pub struct Cloud {
     pub stuck_volumes: Result<BTreeMap<String, String>, String>,
     /// The free resources by provider name, or why they are unknown.
     pub free: Result<BTreeMap<String, Resources>, String>,
-}
-
-/// An instance, with the additional details that only the coverage report needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Workload {
-    pub server: Server,
-    /// Whether the instance has an Ironic flavor.
-    pub is_bare_metal: bool,
-    /// Whether the instance has ever started.
-    pub has_launched: bool,
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::slice;
 
 use super::failures::FenceWithoutBmc;
-use super::input::{Input, Workload};
+use super::input::Input;
 use super::mounts::{self, InstancesPaths, UnguardedMounts};
 use super::reasons::{Finding, Protection, Reason, worst};
 use super::storage::{self, ProbeUsers};
@@ -22,7 +22,7 @@ use crate::{Access, FenceImpact, Guest, Migration, Server, VmState};
 
 /// An instance and the findings about it.
 pub(super) struct CheckedInstance<'a> {
-    pub(super) workload: &'a Workload,
+    pub(super) server: &'a Server,
     pub(super) findings: Vec<Finding>,
 }
 
@@ -66,7 +66,7 @@ impl<'a> InstanceChecker<'a> {
     pub(super) fn check_instances<'w>(
         &self,
         host: &str,
-        workloads: &[&'w Workload],
+        servers: &[&'w Server],
     ) -> (Vec<CheckedInstance<'w>>, FenceImpact) {
         let mut instances = Vec::new();
         let mut impact = FenceImpact::default();
@@ -85,8 +85,7 @@ impl<'a> InstanceChecker<'a> {
             fences: Fences::of(&self.input.state.stored),
             incident: None,
         };
-        for workload in workloads {
-            let server = &workload.server;
+        for server in servers {
             let reports = self
                 .guests_by_instance
                 .get(&*server.id)
@@ -101,11 +100,11 @@ impl<'a> InstanceChecker<'a> {
                 ..empty_host
             };
             add_impact(&mut impact, host_instances.impact(&self.lost_disks, None));
-            let findings = self.findings(workload, host_instances);
-            instances.push(CheckedInstance { workload, findings });
+            let findings = self.findings(server, host_instances);
+            instances.push(CheckedInstance { server, findings });
         }
         // These get no findings, but a fence would stop them too.
-        for guest in self.guests_without_instance(host, workloads) {
+        for guest in self.guests_without_instance(host, servers) {
             let host_instances = HostInstances {
                 guests: slice::from_ref(guest),
                 ..empty_host
@@ -120,13 +119,13 @@ impl<'a> InstanceChecker<'a> {
     }
 
     /// Returns the guests that the host's agent reports, although Nova does not have their instances on this host.
-    fn guests_without_instance(&self, host: &str, workloads: &[&Workload]) -> Vec<&'a Guest> {
+    fn guests_without_instance(&self, host: &str, servers: &[&Server]) -> Vec<&'a Guest> {
         let mut guests: HashMap<&str, &'a Guest> = HashMap::new();
         for guest in self.guests_on(host) {
             guests.insert(guest.instance.as_str(), *guest);
         }
-        for workload in workloads {
-            guests.remove(workload.server.id.as_str());
+        for server in servers {
+            guests.remove(server.id.as_str());
         }
         guests.into_values().collect()
     }
@@ -145,8 +144,7 @@ impl<'a> InstanceChecker<'a> {
         rows.copied().cloned().collect()
     }
 
-    fn findings(&self, workload: &Workload, host_instances: HostInstances<'_>) -> Vec<Finding> {
-        let server = &workload.server;
+    fn findings(&self, server: &Server, host_instances: HostInstances<'_>) -> Vec<Finding> {
         let mut findings = match host_instances.exclusion(server) {
             Some(Exclusion::OptedOut(why)) => {
                 return vec![Reason::OptedOut.because(why.to_string())];
@@ -165,7 +163,7 @@ impl<'a> InstanceChecker<'a> {
         {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }
-        findings.extend(never_started_finding(workload));
+        findings.extend(never_started_finding(server));
         findings.extend(autostart_finding(server, host_instances));
         findings
     }
@@ -333,9 +331,9 @@ fn autostart_finding(server: &Server, host_instances: HostInstances<'_>) -> Opti
 }
 
 /// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.
-fn never_started_finding(workload: &Workload) -> Option<Finding> {
+fn never_started_finding(server: &Server) -> Option<Finding> {
     let message = "Nova does not evacuate an instance that has never started";
-    let never_launched = !workload.has_launched && workload.server.vm_state != VmState::Building;
+    let never_launched = server.is_unlaunched && server.vm_state != VmState::Building;
     never_launched.then(|| Reason::InstanceState.because(message))
 }
 

@@ -53,7 +53,7 @@ pub use super::Resources;
 use super::memory::targets::Targets;
 use super::survey::sampling;
 use super::survey::sampling::Scope;
-use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services};
+use super::{Guest, Incident, Mode, Policy, Right, Samples, Server, Service, match_services};
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
@@ -62,10 +62,9 @@ pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
         .map(|guest| (guest.instance.as_str(), guest))
         .collect();
     let instances = cloud
-        .workloads
+        .servers
         .iter()
-        .filter(|workload| !workload.is_bare_metal)
-        .map(|workload| &workload.server)
+        .filter(|server| !server.is_bare_metal)
         .filter(|server| server.host.is_some())
         .map(|server| (server, guests.get(server.id.as_str()).copied()));
     sampling::samples(instances, policy, Scope::Thorough)
@@ -76,8 +75,8 @@ pub fn assess(input: &Input) -> Coverage {
     let Input { facts, cloud, .. } = input;
     let agents = facts.hosts.keys().map(String::as_str);
     let services = match_services(agents, cloud.services.clone());
-    let mut workloads = workloads_by_host(input, &services);
-    let names = host_names(input, &services, &workloads);
+    let mut servers = servers_by_host(input, &services);
+    let names = host_names(input, &services, &servers);
 
     let targets = Targets::new(services.iter(), &facts.hosts);
     let case_builder = CaseBuilder::new(input, &services, &targets);
@@ -93,8 +92,8 @@ pub fn assess(input: &Input) -> Coverage {
     let mut hosts = Vec::with_capacity(names.len());
     let mut impacts = Vec::with_capacity(names.len());
     for name in names {
-        let workloads = workloads.remove(&name).unwrap_or_default();
-        let (mut instances, impact) = checker.check_instances(&name, &workloads);
+        let servers = servers.remove(&name).unwrap_or_default();
+        let (mut instances, impact) = checker.check_instances(&name, &servers);
         if let Some(capacity) = capacity {
             // Record the host's load first. An instance that is flagged below no longer counts as evacuable, but its
             // cluster still needs room for it.
@@ -159,7 +158,7 @@ pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incide
 fn host_names(
     input: &Input,
     services: &BTreeMap<String, Service>,
-    workloads: &BTreeMap<String, Vec<&Workload>>,
+    servers: &BTreeMap<String, Vec<&Server>>,
 ) -> BTreeSet<String> {
     let agents = &input.facts.hosts;
     let mut names: BTreeSet<String> = agents
@@ -167,18 +166,18 @@ fn host_names(
         .filter(|(_, host)| host.is_compute)
         .map(|(name, _)| name)
         .chain(services.keys())
-        .chain(workloads.keys())
+        .chain(servers.keys())
         .cloned()
         .collect();
     // Omit Ironic's services, which manage bare-metal instances: they have no agent, and their instances keep running
     // without them.
     names.retain(|name| {
-        let mut instances = workloads.get(name).into_iter().flatten();
+        let mut instances = servers.get(name).into_iter().flatten();
         let is_ironic = !agents.contains_key(name)
             && services
                 .get(name)
                 .is_some_and(|service| service.may_be_ironic)
-            && instances.all(|workload| workload.is_bare_metal);
+            && instances.all(|server| server.is_bare_metal);
         !is_ironic
     });
     names
@@ -186,15 +185,15 @@ fn host_names(
 
 /// Groups the instances by the name of their host's row. That is the agent's name if there is one, and it may differ
 /// from the name in Nova, such as `node-1` and `node-1.example.org`.
-fn workloads_by_host<'a>(
+fn servers_by_host<'a>(
     input: &'a Input,
     services: &BTreeMap<String, Service>,
-) -> BTreeMap<String, Vec<&'a Workload>> {
-    let mut by_nova_name: BTreeMap<String, Vec<&Workload>> = BTreeMap::new();
-    for workload in &input.cloud.workloads {
-        if let Some(host) = &workload.server.host {
+) -> BTreeMap<String, Vec<&'a Server>> {
+    let mut by_nova_name: BTreeMap<String, Vec<&Server>> = BTreeMap::new();
+    for server in &input.cloud.servers {
+        if let Some(host) = &server.host {
             let group = by_nova_name.entry(host.to_ascii_lowercase());
-            group.or_default().push(workload);
+            group.or_default().push(server);
         }
     }
     let mut groups = BTreeMap::new();
@@ -227,8 +226,8 @@ fn host_row(
     for mut instance in checked {
         instance.findings.sort_by_key(|finding| finding.reason);
         instances.push(InstanceRow {
-            id: instance.workload.server.id.clone(),
-            name: instance.workload.server.name.clone(),
+            id: instance.server.id.clone(),
+            name: instance.server.name.clone(),
             protection: protection.max(worst(&instance.findings)),
             findings: instance.findings,
         });
@@ -251,14 +250,12 @@ fn host_row(
 
 fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>) -> Summary {
     let instances = hosts.iter().flat_map(|row| &row.instances);
-    let workloads = input.cloud.workloads.iter();
+    let servers = input.cloud.servers.iter();
     Summary {
         at: input.facts.decider.read_at,
         hosts: hosts.iter().map(|row| row.protection).collect(),
         instances: instances.map(|row| row.protection).collect(),
-        instances_without_host: workloads
-            .filter(|workload| workload.server.host.is_none())
-            .count(),
+        instances_without_host: servers.filter(|server| server.host.is_none()).count(),
         findings: general_findings(input, hosts, capacity_caveat),
         rights: input.preflight.rights.clone(),
         absorbable_failures: BTreeMap::new(),
@@ -291,9 +288,9 @@ fn general_findings(
     findings.extend(capacity_caveat);
     if input
         .cloud
-        .workloads
+        .servers
         .iter()
-        .any(|workload| workload.server.has_vtpm.is_none())
+        .any(|server| server.has_vtpm.is_none())
     {
         let message = "Nova hides the flavors' extra specs, so only the agents detect a vTPM";
         findings.push(Reason::FlavorsHidden.because(message));

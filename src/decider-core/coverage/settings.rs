@@ -31,11 +31,7 @@ pub(super) fn findings(input: &Input) -> Vec<Finding> {
         let message = format!("cluster_modes names {name:?}, but no host is in that cluster{hint}");
         findings.push(Reason::UnusedSetting.because(message));
     }
-    let projects: BTreeSet<&String> = cloud
-        .workloads
-        .iter()
-        .map(|workload| &workload.server.project)
-        .collect();
+    let projects: BTreeSet<&String> = cloud.servers.iter().map(|server| &server.project).collect();
     for (option, listed) in [
         ("included_projects", &policy.included_projects),
         ("excluded_projects", &policy.excluded_projects),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
+use super::audit::{Audit, AuditScope};
 use super::bmc_log::BmcLog;
 use super::cloud::{Crash, Duplicates, Guest, Inventory, LastRequest, Resources, Service};
 use super::codes::codes;
@@ -103,9 +104,11 @@ pub enum Action {
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
-    /// Lists the hosts on which a guest has crashed or has I/O errors, or has stopped or vanished within
+    /// Lists the hosts on which a guest has crashed, is paused, hangs or has I/O errors, or has stopped or vanished within
     /// [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX): [`Outcome::GuestTrouble`].
     ListGuestTrouble,
+    /// Lists all instances of the cloud from Nova, and then all guests from the database: [`Outcome::Audit`].
+    Audit { scope: AuditScope },
     /// Lists the instances that several agents currently report as running: [`Outcome::Duplicates`].
     ListDuplicates {
         /// If present, the search may be limited to these instances and those whose guest has just started.
@@ -212,6 +215,7 @@ impl Action {
                 | Action::AwaitKdump
                 | Action::ListCrashes
                 | Action::ListGuestTrouble
+                | Action::Audit { .. }
                 | Action::ListDuplicates { .. }
                 | Action::CheckRights { .. }
                 | Action::MeasureRoom
@@ -228,6 +232,7 @@ impl Action {
                 | Action::Survey { .. }
                 | Action::FindQueued { .. }
                 | Action::CheckRights { .. }
+                | Action::Audit { .. }
                 | Action::MeasureRoom
                 | Action::ReadConnections { .. }
                 | Action::Migrate { is_live: false, .. }
@@ -307,8 +312,9 @@ pub enum Outcome {
     /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
-    /// By host, the time of the latest such trouble. For I/O errors, that is the time of the query.
+    /// By host, the time of the latest such trouble. For I/O errors and a hang, that is the time of the query.
     GuestTrouble(BTreeMap<String, UtcTime>),
+    Audit(Audit),
     Duplicates(Duplicates),
     Preflight(Preflight),
     /// The free resources by provider name.

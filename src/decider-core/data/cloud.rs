@@ -138,8 +138,11 @@ pub struct Server {
     #[serde(default)]
     pub open_rebuilds: Option<BTreeMap<String, UtcTime>>,
     /// For a traced instance, whether a user ordered its newest `stop` action, and no start has followed. Nova also
-    /// stops instances on its own when their guest is down.
+    /// stops instances on its own when their guest is down. The decider's stop after an evacuation is skipped.
     pub is_stopped_by_user: Option<bool>,
+    /// For a traced instance, whether such a stop by the decider is the newest, and no start has followed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped_by_decider: bool,
     /// For a traced instance, whether someone has started or rebooted it since its newest `evacuate` and `stop` actions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_started_since_evacuation: bool,
@@ -155,10 +158,15 @@ pub struct Server {
     pub last_request: Option<LastRequest>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
-    /// For an instance in error that has been launched before, when Nova last changed it, by Nova's clock. None for a
-    /// traced instance whose owner had stopped it before a rebuild.
+    /// When Nova last changed the instance, by Nova's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed_at: Option<UtcTime>,
+    pub updated_at: Option<UtcTime>,
+    /// Whether the instance has never been started.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unlaunched: bool,
+    /// Whether it has an Ironic flavor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bare_metal: bool,
     pub project: String,
     /// The image ID; None if the instance boots from a volume.
     pub image: Option<String>,
@@ -265,9 +273,15 @@ pub struct Guest {
     pub nova_storage: Option<Vec<String>>,
     #[serde(default)]
     pub devices: GuestDevices,
-    /// Whether the guest is down because its QEMU process died or its kernel panicked.
+    /// Whether the guest is down because its QEMU process died or got a signal, or its kernel panicked.
     #[serde(default)]
     pub has_crashed: bool,
+    /// Whether libvirt has reported that the guest itself asked to be shut down or suspended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_stopped_itself: bool,
+    /// Whether its QEMU does not answer libvirt. It may still write, or resume at any time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hung: bool,
     /// For a stopped guest, when it was last seen active before its latest recorded stop. Unlike `since`, this does not
     /// restart after a gap in the readings.
     #[serde(default)]
@@ -307,6 +321,11 @@ impl Guest {
     /// Whether a current report shows the guest as running, with or without I/O errors.
     pub(crate) fn is_running(&self) -> bool {
         self.is_current && matches!(self.state, GuestState::Running | GuestState::IoError)
+    }
+
+    /// Whether a current report shows the guest as running without a fault.
+    pub(crate) fn works(&self) -> bool {
+        self.is_current && self.state == GuestState::Running && !self.is_hung
     }
 
     /// The shared storage that an evacuation target must have.

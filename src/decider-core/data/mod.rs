@@ -1,6 +1,7 @@
 //! The types that cross the boundary of the core, and small helpers. Nothing here decides.
 
 pub(super) mod actions;
+pub(super) mod audit;
 pub(super) mod bmc_log;
 pub(super) mod boot_risk;
 pub(super) mod causes;

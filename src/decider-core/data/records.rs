@@ -10,6 +10,7 @@ use std::time::Duration;
 use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
 
+use super::audit::StoredExcuse;
 use super::bmc_log::LogMark;
 use super::boot_risk::{BootRisk, RiskKind};
 use super::causes::Cause;
@@ -39,7 +40,7 @@ pub struct Stored {
 /// A changed record, to be committed before the step's actions run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Write {
-    Fleet(FleetRecord),
+    Fleet(Box<FleetRecord>),
     Host(String, Box<HostRecord>),
     Incident(Box<Incident>),
 }
@@ -48,7 +49,7 @@ impl Stored {
     /// Applies a write to this in-memory copy, with the same result as in the database.
     pub fn apply(&mut self, write: Write) {
         match write {
-            Write::Fleet(fleet) => self.fleet = fleet,
+            Write::Fleet(fleet) => self.fleet = *fleet,
             Write::Host(host, record) => {
                 self.hosts.insert(host, *record);
             }
@@ -96,6 +97,12 @@ pub struct FleetRecord {
     pub outages: Outages,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause: Option<Pause>,
+    /// When the instances were first audited. Those that were down before are listed once, and raise no alarm.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_audit_at: Option<UtcTime>,
+    /// By instance.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub excuses: BTreeMap<String, StoredExcuse>,
 }
 
 /// An operator's order to begin no fence for a while.

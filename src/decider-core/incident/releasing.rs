@@ -35,6 +35,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     // A drain that has ended may have left a migration to finish.
     let is_migrating = migrating::finish_migration(turn, incident);
     let are_tasks_cleared = lost_requests::clear_tasks(turn, incident);
+    ledger::record_unreported_starts(turn, incident);
     // The reconciler starts the guests that should run.
     reconciler::advance(turn, incident);
     if incident.has_guests_to_start_or_stop() || is_migrating {

@@ -110,13 +110,17 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     // it has recovered, and the decider may even have powered it off.
     let is_down =
         turn.finding.verdict.is_failure() || !turn.case.host.responds() || turn.is_missing();
-    if !is_down || !turn.is_overdue_for_escalation(WAIT_MAX) {
+    // The assessment is costly, so it is made only once the escalation is near.
+    if !is_down || !turn.is_overdue_for_escalation(WAIT_MAX.saturating_sub(BLOCKED_MAX)) {
         return;
     }
     let assessment = turn.case.assess();
     let grace = assessment.grace.as_ref();
     if grace.is_some_and(|grace| grace.remaining_seconds > 0) {
         turn.memory.watchdog.on_fence_held(turn.timer.now);
+    }
+    if !turn.is_overdue_for_escalation(WAIT_MAX) {
+        return;
     }
     // A need that has been raised stays, even if the grace period has started again since.
     if incident.has_need(NeedCode::NotFenced) || !is_fence_under_way(turn, incident, &assessment) {

@@ -12,7 +12,7 @@ use super::requests::Requests;
 use super::services::Services;
 use super::sessions::SessionHistory;
 use super::watch::Watch;
-use crate::{Crash, Stored};
+use crate::{Crash, GuestAccount, Stored};
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -97,6 +97,11 @@ impl State {
                 let record = self.stored.hosts.get(&crash.host);
                 !record.is_some_and(|record| record.has_handled(crash))
             })
+    }
+
+    /// What the latest audit of this leader has found.
+    pub fn guest_account(&self) -> Option<&GuestAccount> {
+        self.watch.auditing.account.as_ref()
     }
 
     /// Why the latest attempt to list Nova's services failed.

@@ -159,7 +159,9 @@ fn failure_sign(incident: &Incident, host: &Host) -> Option<Sign> {
 
 /// The signs of the guests that an alarm names. Most of them have an outage already.
 fn alarm_signs<'a>(alarm: &'a Incident, host: &'a Host) -> impl Iterator<Item = Sign> + 'a {
-    alarm.ledger.iter().map(|(id, entry)| {
+    // A guest that is only at risk may be working.
+    let down = alarm.ledger.iter().filter(|(_, entry)| !entry.is_unchecked);
+    down.map(|(id, entry)| {
         let (cause, since) = match host.silent_since() {
             Some(since) if !host.answers_pings() => {
                 (OutageCause::HostFailed, last_sign_of_life(host, since))

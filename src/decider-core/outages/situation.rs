@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ha_model::UtcTime;
 
 use super::{Outage, OutageCause, OutageState, Scope, Sign};
-use crate::{Facts, Guest, GuestState, Host, Incident, Mode, Phase, Policy, State, Storage};
+use crate::{Facts, Guest, Host, Incident, Mode, Phase, Policy, State, Storage};
 
 /// What the decider knows about the hosts at one moment. It is a copy, so that outages can be recorded in the
 /// background.
@@ -57,8 +57,8 @@ impl Situation {
         }
     }
 
-    /// Whether the guest of a new outage has worked all along, given all reports of it. It may have just migrated, or its
-    /// alarm may only call it at risk.
+    /// Whether the guest of a new outage has worked all along, given all reports of it. It may have just migrated, or have
+    /// recovered before its alarm was read.
     pub fn was_never_down(&self, outage: &Outage, reports: &[Guest]) -> bool {
         reports.iter().any(|guest| {
             let has_left = guest.host != outage.host;
@@ -90,8 +90,7 @@ impl Situation {
     /// Returns the guest's host, if the report shows that the guest works there now.
     fn working_host(&self, guest: &Guest) -> Option<&Condition> {
         let host = self.hosts.get(&guest.host)?;
-        let runs = guest.is_current && guest.state == GuestState::Running;
-        (runs && host.can_run_guests && !host.lacks_storage_of(guest)).then_some(host)
+        (guest.works() && host.can_run_guests && !host.lacks_storage_of(guest)).then_some(host)
     }
 
     /// Returns when the guest has begun to work again, according to one report.

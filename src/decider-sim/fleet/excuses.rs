@@ -24,6 +24,8 @@ use crate::world::{World, seconds};
 pub(super) enum Excuse {
     /// An operator's maintenance lasts, or an operator has switched the host off or abandoned its incident.
     Operator,
+    /// Someone has taken the guest down through libvirt, or its owner's request hangs. It is only reported.
+    DownByHand,
     /// A start could give a disk two writers.
     SecondWriter,
     /// The host's boot would end the evacuations of another guest, which cannot start there without its volumes.
@@ -54,6 +56,7 @@ impl Excuse {
     pub(super) fn name(self) -> &'static str {
         match self {
             Excuse::Operator => "an operator has taken the host over",
+            Excuse::DownByHand => "someone has taken the guest down",
             Excuse::SecondWriter => "a start could add a second writer",
             Excuse::StrandedNeighbour => "a boot would strand another guest",
             Excuse::Blocklisted => "the blocklisted host cannot be rebooted",
@@ -79,6 +82,9 @@ pub(super) fn find(
     let host = instance.host();
     if is_left_to_an_operator(history, world, hosts_while_down) {
         return Some(Excuse::Operator);
+    }
+    if instance.owner.is_down_by_hand {
+        return Some(Excuse::DownByHand);
     }
     if is_control_plane_down(history, &world.cloud, instance) {
         return Some(Excuse::ControlPlane);

@@ -100,8 +100,8 @@ pub(super) fn find_real_failure<'a>(
 ) -> Option<&'a (Seconds, Fault)> {
     faults.iter().find(|(started_at, fault)| {
         // The first line of a real failure is the one that makes the hosts fail.
-        let has_struck = started_at + fault.lines[0].delay <= now;
-        has_struck && fault.failed_hosts.iter().any(|failed| failed == host)
+        fault.failed_hosts.iter().any(|failed| failed == host)
+            && started_at + fault.lines[0].delay <= now
     })
 }
 

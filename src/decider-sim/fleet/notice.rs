@@ -13,6 +13,7 @@ use crate::world::nova_state::Intent;
 use crate::world::trace::Trace;
 use crate::world::{Seconds, World};
 
+/// Five minutes for an incident or a task, and one to notice that they have run out.
 const UNNOTICED_MAX: Seconds = 360;
 /// How long a guest must run before its outage has ended.
 const RUNNING_MIN: Seconds = 30;

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ha_decider_core::{
-    Access, Action, CELL_WAIT, CRASH_AGE_MAX, ConnectionQuery, Crash, Failure, FailureKind, Guest,
-    GuestState, KDUMP_WAIT, LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request,
-    Resources, Right, Samples, Survey,
+    Access, Action, Audit, AuditScope, CELL_WAIT, CRASH_AGE_MAX, ConnectionQuery, Crash, Failure,
+    FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, LogEntry, Outcome, Policy, Power,
+    Preflight, Request, Resources, Right, Samples, Survey,
 };
 
 use super::collector::Collector;
@@ -80,6 +80,7 @@ impl Cloud {
         }
         for host in &booted {
             self.fail_blocklisted_starts(host);
+            self.nova.date_changes();
         }
         self.track_consumers();
         self.nova
@@ -285,7 +286,9 @@ impl Cloud {
             Action::Evacuate { .. } if has(CloudFault::KeystoneDown) => {
                 (FailureKind::ServerError, "500 ConnectFailure")
             }
-            Action::Survey { .. } | Action::Evacuate { .. } if has(CloudFault::NeutronDown) => {
+            Action::Survey { .. } | Action::Audit { .. } | Action::Evacuate { .. }
+                if has(CloudFault::NeutronDown) =>
+            {
                 (FailureKind::ServerError, "500 ConnectFailure")
             }
             Action::Evacuate { .. } if has(CloudFault::NovaRefusesEvacuations) => {
@@ -353,7 +356,14 @@ impl Cloud {
                 done_or_failed(self.nova.reboot(instance, &mut self.machines))
             }
             // A survey takes two listings.
-            Action::Survey { .. } => (Ok(self.survey(request)), 2 * listing_delay),
+            Action::Survey { .. } => {
+                self.nova.date_changes();
+                (Ok(self.survey(request)), 2 * listing_delay)
+            }
+            Action::Audit { scope } => {
+                self.nova.date_changes();
+                (Ok(Outcome::Audit(self.audit(scope))), listing_delay)
+            }
             Action::FindQueued { since, departures } => {
                 let found = departures.iter().map(|(id, departure)| {
                     (id.clone(), self.nova.request_between(id, *since, departure))
@@ -543,6 +553,15 @@ impl Cloud {
             return failed(FailureKind::Unknown, "504 Gateway Timeout");
         }
         done_or_failed(result)
+    }
+
+    fn audit(&self, scope: &AuditScope) -> Audit {
+        let mut servers = Vec::new();
+        if !self.faults.has(CloudFault::NovaListsNothing) {
+            let instances = self.nova.instances.values();
+            servers.extend(instances.map(Instance::server_without_history));
+        }
+        Audit::new(scope, &servers, &self.collector.all_guests())
     }
 
     fn survey(&self, request: &Request) -> Outcome {

@@ -412,7 +412,8 @@ impl Nova {
         instance.server.task_state = Some(Task::Rebuilding);
         if state != GuestState::Stopped {
             // The guest runs again, so an earlier stop by its user must not be taken as the cause of the next stop.
-            instance.server.is_stopped_by_user = None;
+            let was_stopped = instance.server.is_stopped_by_user.take() == Some(true);
+            instance.was_stopped_before_evacuation |= was_stopped;
         }
     }
 

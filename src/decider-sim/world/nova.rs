@@ -100,6 +100,10 @@ pub struct Instance {
     pub lost_at: Option<Seconds>,
     /// Whether a request to evacuate the instance has left neither an answer nor a trace in Nova.
     pub is_unanswered: bool,
+    /// Whether a user's stop is the newest power action, although an evacuation has started the guest since.
+    pub(super) was_stopped_before_evacuation: bool,
+    /// The record as it was when Nova last listed it.
+    pub(super) last_listed: Option<Box<Server>>,
 }
 
 impl ComputeService {
@@ -140,19 +144,22 @@ impl Instance {
         self.server.vm_state = VmState::Active;
         self.server.is_stopped_by_user = None;
         self.server.is_last_request_delete = false;
-        self.server.failed_at = None;
+        self.server.is_stopped_by_decider = false;
+        self.was_stopped_before_evacuation = false;
         self.owner.launched_at = Some(now);
+        self.owner.is_down_by_hand = false;
         self.lost_at = None;
         self.is_unanswered = false;
     }
 
     /// The server as a plain listing shows it, without the fields that come from the action history.
-    fn server_without_history(&self) -> Server {
+    pub(super) fn server_without_history(&self) -> Server {
         let mut server = self.server.clone();
         server.evacuation_started_at = None;
         server.evacuation_error = None;
         server.evacuation_log = None;
         server.is_stopped_by_user = None;
+        server.is_stopped_by_decider = false;
         server.is_started_since_evacuation = false;
         server.has_last_request_failed = false;
         server.is_last_request_delete = false;
@@ -444,6 +451,22 @@ impl Nova {
             .cloned()
     }
 
+    /// Dates the changes since the last listing. An instance has its first state since the day before.
+    pub(super) fn date_changes(&mut self) {
+        for instance in self.instances.values_mut() {
+            if instance.last_listed.as_deref() == Some(&instance.server) {
+                continue;
+            }
+            let age = if instance.last_listed.is_some() {
+                0
+            } else {
+                86_400
+            };
+            instance.server.updated_at = Some(utc(self.now - age));
+            instance.last_listed = Some(Box::new(instance.server.clone()));
+        }
+    }
+
     /// Returns what the decider reads from Nova about a host: its instances, and the related migrations. The instances
     /// in `extra_ids` are included wherever they are. For those in `ids_with_history`, the action history is read too.
     pub(crate) fn inventory(
@@ -553,7 +576,8 @@ impl Nova {
     pub fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         self.send_request(id, "stop", machines)?;
         let instance = self.instances.get_mut(id).unwrap();
-        instance.server.is_stopped_by_user = Some(true);
+        instance.server.is_stopped_by_user = Some(instance.was_stopped_before_evacuation);
+        instance.server.is_stopped_by_decider = true;
         Ok(())
     }
 

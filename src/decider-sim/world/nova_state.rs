@@ -141,6 +141,8 @@ pub struct Owner {
     pub(super) pending_since: Option<Seconds>,
     /// When the guest went down, until Nova has noticed that.
     pub(super) down_since: Option<Seconds>,
+    /// Whether someone has taken the guest down through libvirt, or its owner's reboot hangs, and it has not run since.
+    pub(crate) is_down_by_hand: bool,
     /// When the guest was last launched, at anyone's request.
     pub(crate) launched_at: Option<Seconds>,
     /// When the host last executed the owner's start.

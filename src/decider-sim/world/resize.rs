@@ -81,7 +81,6 @@ impl Nova {
         if !is_destination_up && !instance.is_on_ceph() {
             instance.server.vm_state = VmState::Error;
             instance.server.task_state = None;
-            instance.server.failed_at = Some(utc(self.now));
             self.update_resize_record(resize, "error");
             return;
         }

@@ -296,6 +296,12 @@ impl World {
             ["migration-target", host] => {
                 newest_migration(&mut nova.migrations, id).destination = Some(host.to_owned());
             }
+            ["guest", "stopped"] if instance.server.task_state.is_none() => {
+                machines
+                    .get_mut(instance.host())
+                    .unwrap()
+                    .shut_down_from_inside(id);
+            }
             ["guest", state] => set_guest(machines, instance.host(), id, parse_guest_state(state)),
             ["copy-on", host, state] => {
                 set_guest(machines, host, id, parse_guest_state(state));
@@ -322,7 +328,6 @@ impl World {
             ["rebuild-fails"] => {
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);
                 instance.server.vm_state = VmState::Error;
-                instance.server.failed_at = Some(utc(nova.now));
             }
             ["migration-times-out"] => nova.time_out_migration(id),
             ["crashes"] => {
@@ -657,6 +662,8 @@ fn new_instance(id: &str, host: &str) -> Instance {
         requests: Vec::new(),
         lost_at: None,
         is_unanswered: false,
+        was_stopped_before_evacuation: false,
+        last_listed: None,
     }
 }
 

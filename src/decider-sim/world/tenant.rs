@@ -230,6 +230,7 @@ impl Nova {
     /// Takes a running guest down in one of the ways that are no crash, and that its owner does not want.
     fn disable_guest(&mut self, id: &str, verb: &str, machine: &mut Machine) {
         let instance = self.instances.get_mut(id).unwrap();
+        instance.owner.is_down_by_hand = true;
         match verb {
             "is-destroyed" => {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);

@@ -72,7 +72,8 @@ impl Trace {
         let line = format!("{host}{incident} {kind}: {message}");
         // An event without a host would start with a space.
         self.log.push((now, line.trim_start().to_owned()));
-        self.fact(now, format!("{host} event {kind}"));
+        let subject = if host.is_empty() { "cloud" } else { host };
+        self.fact(now, format!("{subject} event {kind}"));
 
         // The basis is the evidence and the assessment on which the decider has acted.
         let Some(basis) = &event.basis else {
@@ -190,6 +191,7 @@ impl Trace {
             Action::ListServices
             | Action::ListCrashes
             | Action::ListGuestTrouble
+            | Action::Audit { .. }
             | Action::ListDuplicates { .. }
             | Action::ListGuests
             | Action::FindQueued { .. }

@@ -6,6 +6,9 @@
 //! [`Schedule`] runs in the leader's main loop, and decides when to start a report. [`Job`] computes and publishes one
 //! report on a dedicated thread, with its own connections, from a copy of the leader's state. Making that copy is the
 //! only work added to the main loop.
+//!
+//! The same thread answers the core's audits, also during a failover. A scheduled report waits for the next audit, and
+//! uses its listing.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,14 +21,15 @@ use ha_decider_core::coverage::{
     self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
     Protection, Reason,
 };
-use ha_decider_core::{Facts, Mode, Order, Phase, Policy, State};
+use ha_decider_core::{Facts, Failure, Mode, Order, Phase, Policy, State};
 use ha_model::Secret;
 use ha_support::clock;
-use ha_support::log::Chain;
+use ha_support::log::{Chain, or_warn};
 use ha_support::metrics::{self, metrics};
 use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
 
+use super::audit::{Listing, PendingAudit};
 use super::setup::Setup;
 use crate::evidence;
 use crate::evidence::Topology;
@@ -79,6 +83,10 @@ pub type Digests = BTreeMap<String, Option<u64>>;
 pub(super) struct Schedule {
     /// When the next report is due; None before the term's first step.
     due: Option<Instant>,
+    /// Whether that report is a routine one, which waits for an audit.
+    awaits_audit: bool,
+    /// The audit that the next listing answers.
+    pub(super) audit: Option<PendingAudit>,
     /// Whether an operator has asked for a report that has not been started yet.
     is_requested: bool,
     /// Whether a fence device has changed since the running report began.
@@ -100,7 +108,8 @@ pub(super) struct Schedule {
 
 /// A report that is being computed.
 struct RunningReport {
-    thread: JoinHandle<ReportResult>,
+    /// It returns None if it has only answered an audit.
+    thread: JoinHandle<Option<ReportResult>>,
     /// Dropping this sender cancels the report.
     _cancel: oneshot::Sender<()>,
 }
@@ -164,6 +173,7 @@ impl Schedule {
         let has_published_rows = self.digests.is_some();
         if has_published_rows && let Some(due) = self.due {
             self.due = Some(due.min(clock::now() + DEVICE_CHANGE_DELAY));
+            self.awaits_audit = false;
         }
     }
 
@@ -187,17 +197,34 @@ impl Schedule {
         // Delay the first report until the startup period has ended, because the first device checks run during that
         // period.
         let due = *self.due.get_or_insert(clock::now() + setup.policy.startup);
-        let is_due = clock::now() >= due && !is_any_failover_running(state);
-        let is_wanted = self.is_requested || is_due;
-        if self.running.is_some() || !is_wanted {
+        let is_due = if self.awaits_audit && facts.decider.has_nova {
+            self.audit.is_some() && clock::now() + PAUSE_MIN / 2 >= due
+        } else {
+            clock::now() >= due
+        };
+        let is_wanted = self.is_requested || (is_due && !is_any_failover_running(state));
+        if self.running.is_some() || (!is_wanted && self.audit.is_none()) {
             return;
         }
 
-        self.is_requested = false;
-        // This is the time of the retry if the report cannot be started. A finished report replaces it.
-        self.due = Some(clock::now() + PAUSE_MAX);
+        if is_wanted {
+            self.is_requested = false;
+            // This is the time of the retry if the report cannot be started. A finished report replaces it.
+            self.due = Some(clock::now() + PAUSE_MAX);
+        }
+        let audit = self.audit.take();
         let started = match Job::copy_input(connection, journal, token, setup, state, facts) {
-            Ok(job) => spawn(job, self.digests.take()),
+            Ok(job) if is_wanted => {
+                let digests = self.digests.take();
+                spawn(move |cancelled| Some(report_thread(job, audit, digests, cancelled)))
+            }
+            Ok(job) => spawn(move |cancelled| {
+                or_warn(
+                    run_until_cancelled(job.answer_audit(audit), cancelled)
+                        .map_err(std::io::Error::other),
+                );
+                None
+            }),
             Err(error) => Err(error),
         };
         match started {
@@ -214,20 +241,28 @@ impl Schedule {
         let Some(running) = self.running.take_if(|running| running.thread.is_finished()) else {
             return;
         };
-        let finished = running.thread.join().unwrap_or_default();
+        let joined = running.thread.join();
+        let Some(finished) = joined.unwrap_or_else(|_| Some(ReportResult::default())) else {
+            self.apply_device_change();
+            return;
+        };
 
         let pause = (finished.took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         self.digests = finished.digests;
         self.due = Some(clock::now() + pause);
-        if self.has_device_changed_during_report {
-            self.has_device_changed_during_report = false;
-            self.bring_next_report_forward();
-        }
+        self.awaits_audit = finished.error.is_none();
+        self.apply_device_change();
 
         update_metrics(finished.figures.as_ref(), has_nova);
         self.error = finished.error;
         if let Some(figures) = finished.figures {
             self.blockers = figures.blockers;
+        }
+    }
+
+    fn apply_device_change(&mut self) {
+        if std::mem::take(&mut self.has_device_changed_during_report) {
+            self.bring_next_report_forward();
         }
     }
 
@@ -240,6 +275,7 @@ impl Schedule {
         let nova_returned = is_nova_usable && !self.was_nova_usable;
         if incident_ended || (nova_returned && self.error.is_some()) {
             self.due = Some(clock::now());
+            self.awaits_audit = false;
         }
 
         self.open_incidents = open_incidents;
@@ -280,8 +316,35 @@ impl Job {
     /// Computes and publishes one report. It first publishes the host rows that have changed according to `digests`,
     /// and then the summary or the error.
     pub async fn run(self, digests: &mut Option<Digests>) -> Result<Coverage, Error> {
+        self.run_with_audit(None, digests).await
+    }
+
+    /// Only lists the cloud and answers the audit.
+    async fn answer_audit(self, audit: Option<PendingAudit>) -> Result<(), Error> {
+        if let Some(nova) = &self.nova {
+            // The core gets a failure as the audit's reply.
+            let nova = nova.detached();
+            let _ = tokio::time::timeout(READ_TIMEOUT, self.list(&nova, audit)).await;
+        }
+        self.database.close().await;
+        Ok(())
+    }
+
+    async fn list(&self, nova: &Nova, audit: Option<PendingAudit>) -> Result<Listing, Failure> {
+        let listing = Listing::read(nova, &self.database).await;
+        if let Some(audit) = audit {
+            audit.answer(listing.as_ref());
+        }
+        listing
+    }
+
+    async fn run_with_audit(
+        self,
+        audit: Option<PendingAudit>,
+        digests: &mut Option<Digests>,
+    ) -> Result<Coverage, Error> {
         let attempted_at = self.facts.decider.read_at;
-        let result = self.compute().await;
+        let result = self.compute(audit).await;
         let latest = match &result {
             Ok(coverage) => {
                 // If publishing fails, `digests` stays None, because it is then unknown which rows were written.
@@ -318,27 +381,28 @@ impl Job {
         Ok(document.map(|(_, latest)| latest))
     }
 
-    async fn compute(&self) -> Result<Coverage, Error> {
-        match tokio::time::timeout(READ_TIMEOUT, self.read_input()).await {
+    async fn compute(&self, audit: Option<PendingAudit>) -> Result<Coverage, Error> {
+        match tokio::time::timeout(READ_TIMEOUT, self.read_input(audit)).await {
             Ok(input) => Ok(coverage::assess(&input?)),
             Err(_) => Err("timed out reading Nova and the database".into()),
         }
     }
 
-    /// Reads the report's input. Nova is queried before the agents' guest lists. Otherwise, a newly created instance
-    /// could appear to be reported by no agent.
-    async fn read_input(&self) -> Result<Input, Error> {
+    /// Reads the report's input, in a Keystone session that no failover uses.
+    async fn read_input(&self, audit: Option<PendingAudit>) -> Result<Input, Error> {
         let nova = self.nova.as_ref();
-        let nova = nova.ok_or("no OpenStack credentials are configured")?;
-        let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
+        let nova = nova
+            .ok_or("no OpenStack credentials are configured")?
+            .detached();
+        let Listing { servers, guests } = self.list(&nova, audit).await?;
+        let cloud = nova.cloud_with(servers).await?;
         let names: Vec<String> = self.facts.hosts.keys().cloned().collect();
         let storage_observers =
             evidence::storage_observers(&self.database, &names, &self.topology).await?;
-        let guests = evidence::all_guests(&self.database).await?;
         // The preflight checks the decider's rights in OpenStack, using a few instances as samples.
         let samples = coverage::samples(&cloud, &guests, &self.policy);
         Ok(Input {
-            preflight: nova.detached().preflight(&samples).await,
+            preflight: nova.preflight(&samples).await,
             storage_observers,
             is_watched: self.is_watched,
             guests,
@@ -440,12 +504,14 @@ fn is_any_failover_running(state: &State) -> bool {
     })
 }
 
-/// Starts a report on a new thread.
-fn spawn(job: Job, digests: Option<Digests>) -> Result<RunningReport, Error> {
+/// Runs `body` on a new thread. Its argument completes when it is cancelled.
+fn spawn(
+    body: impl FnOnce(oneshot::Receiver<()>) -> Option<ReportResult> + Send + 'static,
+) -> Result<RunningReport, Error> {
     let (cancel, cancelled) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("coverage".to_owned())
-        .spawn(move || report_thread(job, digests, cancelled))?;
+        .spawn(move || body(cancelled))?;
     Ok(RunningReport {
         thread,
         _cancel: cancel,
@@ -455,12 +521,13 @@ fn spawn(job: Job, digests: Option<Digests>) -> Result<RunningReport, Error> {
 /// The body of the report thread. It runs the job, logs a failure and computes the values of the metrics.
 fn report_thread(
     job: Job,
+    audit: Option<PendingAudit>,
     mut digests: Option<Digests>,
     cancelled: oneshot::Receiver<()>,
 ) -> ReportResult {
     let has_nova = job.nova.is_some();
     let began = clock::now();
-    let result = run_until_cancelled(job, &mut digests, cancelled);
+    let result = run_until_cancelled(job.run_with_audit(audit, &mut digests), cancelled);
 
     // Without credentials every report fails, which is expected.
     let error = match &result {
@@ -483,17 +550,16 @@ fn report_thread(
 }
 
 /// Runs the job on a runtime of its own. Returns None if it was cancelled.
-fn run_until_cancelled(
-    job: Job,
-    digests: &mut Option<Digests>,
+fn run_until_cancelled<T>(
+    job: impl Future<Output = Result<T, Error>>,
     cancelled: oneshot::Receiver<()>,
-) -> Result<Option<Coverage>, Error> {
+) -> Result<Option<T>, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         tokio::select! {
-            result = job.run(digests) => result.map(Some),
+            result = job => result.map(Some),
             _ = cancelled => Ok(None),
         }
     })

@@ -213,6 +213,8 @@ impl Executor {
                     self.query_with_timeout(evidence::duplicates(&self.database, known.as_deref()));
                 search.await.map(Outcome::Duplicates)
             }
+            // The term passes an audit to the thread that lists the cloud.
+            Action::Audit { .. } => Err(not_configured("listings of the cloud")),
             // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
             Action::HandOver => Ok(Outcome::Done),
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ha_decider_core::coverage::Blocker;
-use ha_decider_core::{Decider, Lease};
+use ha_decider_core::{Decider, Lease, State};
 use ha_support::clock;
 use ha_support::log::Chain;
 use tokio::task::JoinSet;
@@ -225,6 +225,7 @@ impl Leadership {
         setup: &Setup,
         decider: &Decider,
     ) -> Result<(), JournalError> {
+        let state = self.term.as_ref().and_then(|term| term.state.as_ref());
         let status = DeciderStatus {
             mode: setup.policy.mode,
             cluster_modes: setup.policy.cluster_modes.clone(),
@@ -235,6 +236,7 @@ impl Leadership {
                 .as_ref()
                 .map_or(0, |term| term.hosts_in_shared_outage),
             blockers: self.blockers().to_vec(),
+            guests: state.and_then(State::guest_account).cloned(),
         };
         let is_due = match &self.announced {
             Some(last) => last.status != status || clock::now() >= last.repeat_at,

@@ -16,6 +16,7 @@
 //! | `term` | the state that lasts as long as one lease |
 //! | `continuity` | detection of read gaps and clock jumps |
 //! | `coverage` | makes and publishes the coverage report in the background |
+//! | `audit` | lists the whole cloud for the core's audit and the coverage report |
 //! | `blockers` | tracks conditions that would block a failover |
 //! | `executor` | runs actions; makes no choices |
 //! | `guard` | the checks before each effect: lease and stop file |
@@ -24,6 +25,7 @@
 //! | `setup` | the settings that a reload replaces |
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
+mod audit;
 mod blockers;
 mod continuity;
 pub mod coverage;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use ha_decider_core::coverage::Blocker;
 use ha_decider_core::{
-    Action, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase, Policy,
-    Report, Request, Stored, Verdict,
+    Action, Event, EventKind, Facts, Failure, FailureKind, GuestAccount, GuestExcuse, Mode,
+    NeedCode, Outcome, Phase, Policy, Report, Request, State, Stored, Verdict,
 };
 use ha_support::clock;
 use ha_support::log::now_and_then;
@@ -15,6 +15,9 @@ use super::blockers;
 
 const NEEDS_OPERATOR: &str = "needs_operator";
 const SUCCEEDED: &str = "succeeded";
+
+/// The labels of the guests that have no excuse.
+const STANDINGS: [&str; 3] = ["running", "down", "unchecked"];
 
 metrics! {
     /// The decider's own metrics.
@@ -43,6 +46,9 @@ metrics! {
         .last_label_is(blockers::codes);
     DUPLICATES = Gauge::new("ceilometer_ha_decider_duplicate_instances", &[],
         "Instances whose guest runs on several hosts; leader only");
+    GUESTS = Gauge::new("ceilometer_ha_decider_guests", &["standing"],
+        "Instances in the latest audit that are running, down or unchecked, or by their excuse; leader only")
+        .last_label_is(|| STANDINGS.into_iter().chain(GuestExcuse::ALL.map(GuestExcuse::as_str)).collect());
     DEVICE_PROBLEMS = Gauge::new("ceilometer_ha_decider_device_problems", &[],
         "Fence levels that failed their latest check; leader only");
     RESULTS = Counter::new("ceilometer_ha_decider_actions_total", &["action", "result"],
@@ -93,15 +99,30 @@ pub(super) fn record_downtime(seconds: f64) {
 }
 
 /// Updates the leader-only metrics.
-pub(super) fn set_leader_metrics(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
+pub(super) fn set_leader_metrics(policy: &Policy, facts: &Facts, report: &Report, state: &State) {
+    let stored = state.stored();
     let compute_hosts = facts.hosts.values().filter(|host| host.is_compute).count();
     metrics::change(|| {
         set_verdict_metrics(report, compute_hosts);
         set_incident_metrics(policy, stored);
+        if let Some(account) = state.guest_account() {
+            set_guest_metrics(account);
+        }
         DUPLICATES.set(&[], report.duplicates.len());
         let problems_per_host = stored.hosts.values().map(|host| host.device_problems.len());
         DEVICE_PROBLEMS.set(&[], problems_per_host.sum::<usize>());
     });
+}
+
+fn set_guest_metrics(account: &GuestAccount) {
+    let counts = [account.running, account.down, account.unchecked];
+    for (standing, count) in STANDINGS.into_iter().zip(counts) {
+        GUESTS.set(&[standing], count);
+    }
+    for excuse in GuestExcuse::ALL {
+        let count = account.excused.get(&excuse).copied();
+        GUESTS.set(&[excuse.as_str()], count.unwrap_or(0));
+    }
 }
 
 /// Counts the compute hosts by verdict. Those that the report does not list are healthy.
@@ -165,6 +186,7 @@ pub(super) fn set_standby_metrics() {
             &BLOCKED,
             &NEEDS,
             &DUPLICATES,
+            &GUESTS,
             &DEVICE_PROBLEMS,
         ] {
             gauge.clear();

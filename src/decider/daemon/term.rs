@@ -12,14 +12,15 @@ use std::sync::Arc;
 
 use ha_decider_core::coverage::Blocker;
 use ha_decider_core::{
-    Decision, EventKind, Facts, Phase, Policy, Preview, Reply, Report, Request, State, Stored,
-    Verdict,
+    Action, Decision, EventKind, Facts, Phase, Policy, Preview, Reply, Report, Request, State,
+    Stored, Verdict,
 };
 use ha_model::UtcTime;
 use ha_support::clock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
+use super::audit::PendingAudit;
 use super::blockers::{self, Blockers};
 use super::coverage::Schedule;
 use super::executor::Executor;
@@ -155,7 +156,7 @@ impl Term {
             }
 
             report.events.iter().for_each(telemetry::log_event);
-            telemetry::set_leader_metrics(policy, facts, &report, state.stored());
+            telemetry::set_leader_metrics(policy, facts, &report, &state);
             self.state = Some(state);
             return Ok(self.adopt_report(report, actions));
         }
@@ -185,6 +186,14 @@ impl Term {
         executor: &Arc<Executor>,
         effects: &mut JoinSet<()>,
     ) {
+        if let Action::Audit { scope } = &request.action {
+            self.coverage.audit = Some(PendingAudit {
+                scope: scope.clone(),
+                request,
+                replies: self.sender.clone(),
+            });
+            return;
+        }
         let tasks = if request.action.is_effect() {
             effects
         } else {

@@ -5,21 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_db::database::{Database, with_reader};
 use ha_db::error::StoreError;
 use ha_db::queries::name_lists::NAMES_MAX;
+use ha_db::session::DbSession;
 use ha_decider_core::Guest;
 
-use super::guests::{GUESTS, GuestRow};
+use super::guests::{GUESTS, GuestRow, fill_in_ran_until};
 use super::host::Topology;
 use super::rows::{self, HostRows};
 
 /// Returns the guests that the agents of all hosts have reported.
 pub async fn all_guests(database: &Database) -> Result<Vec<Guest>, StoreError> {
+    with_reader!(database, |session| read_all_guests(session))
+}
+
+async fn read_all_guests(session: &mut DbSession) -> Result<Vec<Guest>, StoreError> {
     let operation = "failed to read the instances' current state";
-    let rows = with_reader!(database, |session| session.fetch_all(
-        operation,
-        GUESTS,
-        vec![]
-    ))?;
-    Ok(rows.into_iter().map(|GuestRow(guest)| guest).collect())
+    let rows: Vec<GuestRow> = session.fetch_all(operation, GUESTS, vec![]).await?;
+    let mut guests: Vec<Guest> = rows.into_iter().map(|GuestRow(guest)| guest).collect();
+    fill_in_ran_until(session, operation, &mut guests).await?;
+    Ok(guests)
 }
 
 /// Returns, for each of these hosts, the observers that would detect its failure by probing its storage network.

@@ -12,9 +12,8 @@ use ha_db::queries::name_lists::fetch_for_names;
 use ha_db::session::{DbSession, values};
 use ha_decider_core::{CRASH_AGE_MAX, Crash};
 use ha_model::UtcTime;
-use serde::Deserialize;
 
-use super::guests::CRASH_REASONS;
+use super::guests::Metadata;
 
 /// Selects the guests that have gone from an active state (1 to 4) to shutoff (5) or crashed (6) since a given time.
 ///
@@ -26,12 +25,6 @@ const RECENT_STOPS: &str = "SELECT DISTINCT observer, resource_id FROM ha_change
 /// Selects the guests of some hosts that are currently shutoff (5) or crashed (6).
 const STOPPED_GUESTS: &str = "SELECT resource, observer, since, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone' AND reason IS NULL AND value IN (5, 6) AND observer IN (*)";
-
-#[derive(Deserialize)]
-struct Metadata {
-    /// libvirt's reason for the guest's state, such as `crashed` or `panicked`.
-    reason: String,
-}
 
 /// The guests that crashed within [`CRASH_AGE_MAX`] and are still down.
 pub async fn crashes(database: &Database) -> Result<Vec<Crash>, StoreError> {
@@ -70,8 +63,5 @@ async fn read_crashes(session: &mut DbSession) -> Result<Vec<Crash>, StoreError>
 
 /// Whether a stopped guest's JSON metadata names a crash as the reason. Unreadable metadata does not.
 fn has_crash_reason(metadata: &str) -> bool {
-    match serde_json::from_str::<Metadata>(metadata) {
-        Ok(Metadata { reason }) => CRASH_REASONS.contains(&reason.as_str()),
-        Err(_) => false,
-    }
+    serde_json::from_str::<Metadata>(metadata).is_ok_and(|metadata| metadata.shows_crash())
 }

@@ -82,16 +82,17 @@ const LAST_SEEN_ACTIVE: &str = "SELECT observer, resource_id, max(before_until) 
      WHERE meter = 'instance.state' AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4) AND observer IN (*) \
      GROUP BY observer, resource_id";
 
-/// The state reasons that libvirt reports when a QEMU process dies and when a guest kernel panics.
-pub(super) const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
-
 /// The metadata of an `instance.state` reading. `or_default` ignores a value of an unexpected type.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Metadata {
+pub(super) struct Metadata {
     /// libvirt's reason for the guest's state, such as `crashed` or `ioerror`.
     reason: String,
     event: String,
+    /// Who has asked for the shutdown: `guest` or `host`.
+    shutdown_by: String,
+    #[serde(deserialize_with = "or_default")]
+    hung: bool,
     #[serde(deserialize_with = "or_default")]
     disks: Option<Vec<String>>,
     #[serde(deserialize_with = "or_default")]
@@ -116,6 +117,18 @@ struct Metadata {
     share: bool,
     #[serde(deserialize_with = "or_default")]
     io_errors: bool,
+}
+
+impl Metadata {
+    /// Whether the QEMU of a stopped guest has died or got a signal, or its kernel has panicked. A domain that libvirt
+    /// has destroyed gets a signal too, but has another reason.
+    pub(super) fn shows_crash(&self) -> bool {
+        match self.reason.as_str() {
+            "crashed" | "panicked" => true,
+            "shutdown" => self.shutdown_by == "host",
+            _ => false,
+        }
+    }
 }
 
 /// Returns the guests that the agent of `host` last reported, together with any agent's reports about `instances`.
@@ -235,7 +248,7 @@ pub(super) async fn fetch_guests(
 }
 
 /// Records for each inactive guest when it was last seen active, in [`Guest::ran_until`].
-async fn fill_in_ran_until(
+pub(super) async fn fill_in_ran_until(
     session: &mut DbSession,
     operation: &'static str,
     guests: &mut [Guest],
@@ -272,8 +285,10 @@ impl FromRow for GuestRow {
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
         let state = guest_state(value, &metadata);
         Ok(GuestRow(Guest {
-            has_crashed: state == GuestState::Stopped
-                && CRASH_REASONS.contains(&metadata.reason.as_str()),
+            has_crashed: state == GuestState::Stopped && metadata.shows_crash(),
+            has_stopped_itself: metadata.shutdown_by == "guest"
+                || state_name(value) == Some("pmsuspended"),
+            is_hung: metadata.hung,
             instance: instance.to_ascii_lowercase(),
             host,
             state,
@@ -304,11 +319,15 @@ fn with_monitors(mut fsids: Vec<String>, configured_monitors: &[String]) -> Vec<
     fsids
 }
 
+fn state_name(value: f64) -> Option<&'static str> {
+    instance_state_name(as_count(value)?.into())
+}
+
 /// Converts the value of an `instance.state` reading to a guest's state. An I/O error overrides every state but a stop.
 fn guest_state(value: f64, metadata: &Metadata) -> GuestState {
     let has_io_error =
         metadata.io_errors || metadata.reason == "ioerror" || metadata.event == "io_error";
-    match as_count(value).and_then(|state| instance_state_name(state.into())) {
+    match state_name(value) {
         Some("shutoff" | "crashed") => GuestState::Stopped,
         _ if has_io_error => GuestState::IoError,
         Some("running" | "blocked") => GuestState::Running,

@@ -11,14 +11,14 @@ use sqlx::AssertSqlSafe;
 
 use super::guests::{GUESTS, GuestRow};
 
-/// Selects when each host last reported a guest as shutoff (5) or crashed (6), or listed fewer guests than before.
+/// Selects when each host last reported a guest as paused (3), shutoff (5) or crashed (6), or listed fewer guests than before.
 const RECENT_LOSSES: &str = "SELECT observer, max(since) FROM ha_change WHERE since >= ? \
-     AND ((meter = 'instance.state' AND volume IN (5, 6)) OR (meter = 'instance.round' AND volume < before_volume)) \
+     AND ((meter = 'instance.state' AND volume IN (3, 5, 6)) OR (meter = 'instance.round' AND volume < before_volume)) \
      GROUP BY observer";
 
-/// Narrows [`GUESTS`] down to those that may have crashed or have I/O errors, so that few rows have to be parsed.
+/// Narrows [`GUESTS`] down to those that may have crashed, hang or have I/O errors, so that few rows have to be parsed.
 const MAY_BE_FAULTY: &str = "(metadata LIKE '%io_error%' OR metadata LIKE '%ioerror%' \
-     OR metadata LIKE '%crashed%' OR metadata LIKE '%panicked%')";
+     OR metadata LIKE '%crashed%' OR metadata LIKE '%panicked%' OR metadata LIKE '%hung%')";
 
 /// Returns the time of each host's latest trouble with a guest, as [`ha_decider_core::Action::ListGuestTrouble`] defines
 /// it.
@@ -43,7 +43,7 @@ async fn read_trouble(session: &mut DbSession) -> Result<BTreeMap<String, UtcTim
         .fetch_all(operation, AssertSqlSafe(text), vec![])
         .await?;
     for GuestRow(guest) in guests {
-        let at = if guest.is_current && guest.state == GuestState::IoError {
+        let at = if guest.is_current && (guest.state == GuestState::IoError || guest.is_hung) {
             now
         } else if guest.has_crashed {
             guest.since

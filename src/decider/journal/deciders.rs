@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use ha_db::error::StoreError;
 use ha_db::session::{FromRow, OnConflict, SqlRow, SqlTable, table, values};
-use ha_decider_core::Mode;
 use ha_decider_core::coverage::Blocker;
+use ha_decider_core::{GuestAccount, Mode};
 use ha_model::{UtcTime, as_text};
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub struct DeciderStatus {
     /// The conditions known to the leader that would currently block a failover.
     #[serde(default)]
     pub blockers: Vec<Blocker>,
+    /// What the leader's latest audit has found.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guests: Option<GuestAccount>,
 }
 
 /// A decider that has announced itself within [`LEASE_DURATION`].

@@ -216,7 +216,8 @@ impl Event {
     }
 
     fn has_incident(&self) -> bool {
-        ![Kind::Blocked, Kind::Unblocked, Kind::Crash, Kind::Duplicate].contains(&self.kind)
+        self.incident != 0
+            && ![Kind::Blocked, Kind::Unblocked, Kind::Crash, Kind::Duplicate].contains(&self.kind)
     }
 
     fn headline(&self) -> String {
@@ -226,6 +227,7 @@ impl Event {
         let about_host = |what: &str| format!("Incident {id}: {host} {what} ({mode} mode)");
         match self.kind {
             Kind::Opened => about_host(self.opening_reason()),
+            Kind::NeedsOperator if !self.has_incident() => "Some instances are down".to_owned(),
             Kind::NeedsOperator if self.verdict == Some(Verdict::GuestsDown) => {
                 about_host("has guests that are down")
             }
@@ -302,6 +304,7 @@ impl Event {
         match self.kind {
             Kind::Crash => "Details: compute-ha outages".to_owned(),
             Kind::Duplicate => "Details: compute-ha status".to_owned(),
+            Kind::NeedsOperator => "Details: compute-ha events".to_owned(),
             _ => "Details: compute-ha doctor".to_owned(),
         }
     }

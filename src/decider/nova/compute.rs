@@ -44,6 +44,14 @@ const SERVERS_PER_PAGE: usize = 100;
 /// How many of an instance's newest actions are read. Its owner can add any number.
 const ACTIONS_MAX: usize = 1000;
 
+/// The actions with which a user stops a guest, or may start a stopped one.
+const POWER_ACTIONS: [&str; 8] = [
+    "stop", "start", "reboot", "unshelve", "resume", "rescue", "unrescue", "restore",
+];
+
+/// For how long after an evacuation the decider may stop a guest that it has started.
+const OWN_STOP_SECONDS: f64 = 3600.0;
+
 /// Maximum number of concurrent requests for one inventory. Additional requests wait.
 const CONCURRENT_REQUESTS_MAX: usize = 4;
 
@@ -435,13 +443,11 @@ impl Nova {
             Err(failure) => return Err(failure),
             Ok(actions) => actions,
         };
-        server.is_stopped_by_user = Some(is_stopped_by_user(&actions));
+        let own_user = self.client.user_id().await.map_err(request_failure)?;
+        note_who_has_stopped(server, &actions, own_user.as_deref());
         server.is_started_since_evacuation = is_started_since_evacuation(&actions);
         server.has_last_request_failed = has_last_request_failed(&actions);
         server.is_last_request_delete = is_last_request_delete(&actions);
-        if is_rebuild_of_stopped(&actions) {
-            server.failed_at = None;
-        }
         // An instance in error may have an evacuation that Nova has given up on, but that a host is still executing.
         if server.vm_state == VmState::Error {
             server.open_rebuilds = self.open_rebuilds(&server.id, &actions).await;
@@ -522,13 +528,25 @@ fn idle_with_open_migration<'a>(
     ids
 }
 
-/// Whether the newest of an instance's power actions is a stop that a user requested, and not Nova itself.
-fn is_stopped_by_user(actions: &[InstanceAction]) -> bool {
-    let last_power_action = ["stop", "start", "reboot"]
-        .into_iter()
-        .filter_map(|name| newest_action(actions, name))
-        .max_by_key(|action| action.started_at);
-    last_power_action.is_some_and(|action| action.name == "stop" && action.has_user)
+/// Sets [`Server::is_stopped_by_user`] and [`Server::is_stopped_by_decider`] from an action history, newest first.
+fn note_who_has_stopped(server: &mut Server, actions: &[InstanceAction], own_user: Option<&str>) {
+    let is_own = |action: &InstanceAction| own_user.is_some() && action.user.as_deref() == own_user;
+    // An operator may share the decider's user, so a stop is the decider's only soon after its evacuation.
+    let is_own_stop = |stop: &&InstanceAction| {
+        let follows_evacuation = actions.iter().any(|action| {
+            let age = stop.started_at.seconds_since(action.started_at);
+            action.name == "evacuate" && is_own(action) && (0.0..OWN_STOP_SECONDS).contains(&age)
+        });
+        stop.name == "stop" && is_own(stop) && follows_evacuation
+    };
+    let mut power_actions = actions
+        .iter()
+        .filter(|action| POWER_ACTIONS.contains(&action.name.as_str()))
+        .peekable();
+    server.is_stopped_by_decider = power_actions.peek().is_some_and(is_own_stop);
+    let newest = power_actions.find(|action| !is_own_stop(action));
+    server.is_stopped_by_user =
+        Some(newest.is_some_and(|action| action.name == "stop" && action.user.is_some()));
 }
 
 /// Returns [`Server::is_started_since_evacuation`] for an action history, newest first.
@@ -538,19 +556,6 @@ fn is_started_since_evacuation(actions: &[InstanceAction]) -> bool {
         .map(|action| action.name.as_str())
         .take_while(|name| !matches!(*name, "evacuate" | "stop"))
         .any(|name| matches!(name, "start" | "reboot"))
-}
-
-/// Whether the newest action is the rebuild of an instance that a user had stopped. Only changes of volumes and ports
-/// may lie between the two, since most other actions can start a guest.
-fn is_rebuild_of_stopped(actions: &[InstanceAction]) -> bool {
-    let Some((newest, earlier)) = actions.split_first() else {
-        return false;
-    };
-    let previous = earlier
-        .iter()
-        .find(|action| !action.name.ends_with("_volume") && !action.name.ends_with("_interface"));
-    newest.name == "rebuild"
-        && previous.is_some_and(|action| action.name == "stop" && action.has_user)
 }
 
 /// Returns [`Server::has_last_request_failed`] for an action history, newest first.
@@ -621,26 +626,35 @@ mod tests {
     }
 
     #[test]
-    fn a_rebuild_is_of_a_stopped_instance_only_right_after_a_users_stop() {
-        let by_user = |name| InstanceAction {
-            has_user: true,
-            ..action(name, None)
+    fn a_stop_is_the_owners_only_if_it_was_neither_novas_nor_the_deciders() {
+        let parse = |entry: &str| {
+            let (name, user) = entry.split_once(':').unwrap();
+            InstanceAction {
+                user: (user != "nova").then(|| user.to_owned()),
+                ..action(name, None)
+            }
         };
-        for (history, expected) in [
-            ("rebuild stop create", true),
-            ("rebuild attach_volume detach_interface stop", true),
-            ("rebuild start stop", false),
-            ("rebuild unshelve shelve stop", false),
-            ("rebuild rebuild stop", false),
-            ("start stop", false),
+        for (history, by_user, by_decider) in [
+            ("stop:owner start:owner", true, false),
+            ("rebuild:owner attach_volume:owner stop:owner", true, false),
+            ("stop:nova start:owner stop:owner", false, false),
+            (
+                "rebuild:owner unshelve:owner shelve:owner stop:owner",
+                false,
+                false,
+            ),
+            ("stop:ha evacuate:ha stop:owner", true, true),
+            ("stop:ha start:owner evacuate:ha stop:owner", false, true),
+            ("stop:ha evacuate:ha create:owner", false, true),
+            ("stop:owner evacuate:ha", true, false),
+            ("stop:ha create:ha", true, false),
         ] {
-            let actions: Vec<_> = history.split(' ').map(by_user).collect();
-            assert_eq!(is_rebuild_of_stopped(&actions), expected, "{history}");
+            let actions: Vec<_> = history.split(' ').map(parse).collect();
+            let mut server = Server::default();
+            note_who_has_stopped(&mut server, &actions, Some("ha"));
+            let found = (server.is_stopped_by_user, server.is_stopped_by_decider);
+            assert_eq!(found, (Some(by_user), by_decider), "{history}");
         }
-        assert!(!is_rebuild_of_stopped(&[
-            by_user("rebuild"),
-            action("stop", None)
-        ]));
     }
 
     #[test]

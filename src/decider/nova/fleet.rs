@@ -1,18 +1,18 @@
-//! Lists the whole cloud for the coverage report, which shows whether each instance could be evacuated.
+//! Lists the whole cloud for the audit, and for the coverage report, which shows whether each instance could be evacuated.
 //!
 //! It uses bulk listings, and makes per-instance requests only for instances with an open (unfinished) migration.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ha_decider_core::coverage::{Cloud, Workload};
-use ha_decider_core::{Failure, Migration};
+use ha_decider_core::coverage::Cloud;
+use ha_decider_core::{Failure, Migration, Server};
 
 use super::compute::Nova;
 use super::failure::request_failure;
 use super::listing::Listing;
 use super::placement;
-use super::records::{RecordError, ServerFields};
+use super::records::ServerFields;
 use super::volumes::Statuses;
 
 /// Maximum number of instances whose migration history is read because they have an open migration. Instances beyond
@@ -41,13 +41,18 @@ impl Nova {
     /// still succeeds and the capacity is unknown.
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
         let nova = self.detached();
-        let services = nova.services().await?;
+        let servers = nova.all_servers().await?;
+        nova.cloud_with(servers).await
+    }
+
+    /// Like [`Self::cloud`], with instances that have just been listed, and in this client's session.
+    pub(crate) async fn cloud_with(&self, mut servers: Vec<Server>) -> Result<Cloud, Failure> {
+        let services = self.services().await?;
 
         // Marks are the `evacuable` metadata of aggregates and images, which selects the instances to evacuate.
-        let marks = nova.marks.refresh(&nova.client, Duration::MAX).await;
-        let mut workloads = nova.list_workloads().await?;
-        for workload in &mut workloads {
-            marks.add_to_server(&mut workload.server);
+        let marks = self.marks.refresh(&self.client, Duration::MAX).await;
+        for server in &mut servers {
+            marks.add_to_server(server);
         }
         let unread_marks = marks
             .failures
@@ -55,14 +60,12 @@ impl Nova {
             .map(|(source, failure)| (*source, failure.message.clone()))
             .collect();
 
-        let catalog = nova.client.service_types().await.map_err(request_failure)?;
-        let migrations = nova.open_migrations().await?;
-        let free = placement::read_free_resources(&nova.client).await;
-        let has_volumes = workloads
-            .iter()
-            .any(|workload| !workload.server.volumes.is_empty());
+        let catalog = self.client.service_types().await.map_err(request_failure)?;
+        let migrations = self.open_migrations().await?;
+        let free = placement::read_free_resources(&self.client).await;
+        let has_volumes = servers.iter().any(|server| !server.volumes.is_empty());
         let stuck_volumes = if has_volumes {
-            nova.stuck_volumes().await
+            self.stuck_volumes().await
         } else {
             Ok(Statuses::new())
         };
@@ -71,19 +74,21 @@ impl Nova {
             services,
             unread_marks,
             catalog,
-            workloads,
+            servers,
             migrations,
             free: free.map_err(|failure| failure.message),
         })
     }
 
-    async fn list_workloads(&self) -> Result<Vec<Workload>, Failure> {
+    pub(crate) async fn all_servers(&self) -> Result<Vec<Server>, Failure> {
         let listing = Listing {
             extra_time: self.hung_cell_allowance(),
             ..Listing::new(&["servers", "detail"], "servers")
         };
         let query = [("all_tenants", "1")];
-        listing.read(&self.client, &query, convert_workload).await
+        listing
+            .read(&self.client, &query, ServerFields::into_server)
+            .await
     }
 
     /// Lists the open migrations, and the other migrations of up to [`HISTORIES_MAX`] of their instances.
@@ -104,13 +109,4 @@ impl Nova {
         }
         Ok(all)
     }
-}
-
-fn convert_workload(fields: ServerFields) -> Result<Workload, RecordError> {
-    let flavor = &fields.flavor;
-    Ok(Workload {
-        is_bare_metal: flavor.is_bare_metal(),
-        has_launched: fields.launched_at.is_some(),
-        server: fields.into_server()?,
-    })
 }

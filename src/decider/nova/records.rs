@@ -70,7 +70,7 @@ pub(super) struct ServerFields {
     #[serde(rename = "OS-EXT-STS:task_state")]
     task_state: Option<Task>,
     #[serde(rename = "OS-SRV-USG:launched_at")]
-    pub(super) launched_at: Option<IgnoredAny>,
+    launched_at: Option<IgnoredAny>,
     metadata: BTreeMap<String, Option<String>>,
     #[serde(default)]
     pub(super) flavor: Flavor,
@@ -172,12 +172,7 @@ impl ServerFields {
             .map(|(key, value)| (key, value.unwrap_or_default()))
             .collect();
         let fault = self.fault.and_then(|fault| fault.message);
-        // Not the fault's time: a starting nova-compute fails an interrupted rebuild without recording a fault.
-        let has_failed = self.vm_state == Some(VmState::Error) && self.launched_at.is_some();
-        let failed_at = match self.updated {
-            Some(updated) if has_failed => Some(parse_time(&updated)?),
-            _ => None,
-        };
+        let updated_at = self.updated.as_deref().map(parse_time).transpose()?;
         let specs = self.flavor.extra_specs.as_ref();
         let flavor_marks = specs.map(mark_values).unwrap_or_default();
         Ok(Server {
@@ -192,12 +187,15 @@ impl ServerFields {
             evacuation_log: None,
             open_rebuilds: None,
             is_stopped_by_user: None,
+            is_stopped_by_decider: false,
             is_started_since_evacuation: false,
             has_last_request_failed: false,
             is_last_request_delete: false,
             last_request: None,
             fault: fault.map(|message| one_line(&message)),
-            failed_at,
+            updated_at,
+            is_unlaunched: self.launched_at.is_none(),
+            is_bare_metal: self.flavor.is_bare_metal(),
             project: self.tenant_id,
             image: match self.image {
                 Some(Image::Given(image)) => Some(image.id),
@@ -287,8 +285,8 @@ pub(super) struct InstanceAction {
     pub(super) started_at: UtcTime,
     /// When one of its steps last began or ended.
     pub(super) updated_at: Option<UtcTime>,
-    /// Whether a user started the action. False if one of Nova's periodic tasks started it.
-    pub(super) has_user: bool,
+    /// The ID of the user who started the action. None if one of Nova's periodic tasks started it.
+    pub(super) user: Option<String>,
     pub(super) request_id: String,
     /// Whether one of the action's steps has failed.
     pub(super) has_failed: bool,
@@ -310,7 +308,7 @@ pub(super) fn parse_action(value: &Value) -> Result<InstanceAction, RecordError>
         name: fields.action.unwrap_or_default(),
         started_at: parse_time(&fields.start_time)?,
         updated_at: fields.updated_at.as_deref().map(parse_time).transpose()?,
-        has_user: fields.user_id.is_some(),
+        user: fields.user_id,
         request_id: fields.request_id.unwrap_or_default(),
         has_failed: fields.message.is_some(),
     })
@@ -476,25 +474,25 @@ mod tests {
     }
 
     #[test]
-    fn only_a_launched_instance_in_error_has_a_time_of_failure() {
-        let failed_at = |state: &str, launched_at: Option<&str>| {
+    fn an_instance_has_its_time_of_change_and_shows_whether_it_was_launched() {
+        let server = |launched_at: Option<&str>| {
             let record = json!({
                 "id": "1",
                 "metadata": {},
                 "OS-EXT-SRV-ATTR:host": "n1",
                 "OS-SRV-USG:launched_at": launched_at,
-                "OS-EXT-STS:vm_state": state,
+                "OS-EXT-STS:vm_state": "error",
                 "updated": "2030-01-02T00:00:00Z",
             });
             let fields: ServerFields = parse("server", &record).unwrap();
-            fields.into_server().unwrap().failed_at
+            fields.into_server().unwrap()
         };
-        let launched_at = Some("2030-01-01T00:00:00.000000");
+        let launched = server(Some("2030-01-01T00:00:00.000000"));
         assert_eq!(
-            failed_at("error", launched_at),
-            Some(UtcTime::parse("2030-01-02T00:00:00Z").unwrap())
+            launched.updated_at,
+            UtcTime::parse("2030-01-02T00:00:00Z").ok()
         );
-        assert_eq!(failed_at("error", None), None);
-        assert_eq!(failed_at("active", launched_at), None);
+        assert!(!launched.is_unlaunched);
+        assert!(server(None).is_unlaunched);
     }
 }

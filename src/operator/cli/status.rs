@@ -9,9 +9,10 @@ use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_decider::journal::{Journal, JournalError, RunningDecider};
-use ha_decider_core::{Incident, Pause};
+use ha_decider_core::{GuestAccount, Incident, Pause};
 use ha_model::Secret;
 use ha_status::FleetView;
+use ha_status::i18n::Language;
 use ha_status::table::{render_overview, render_problems, render_status};
 use ha_support::log::Chain;
 use ha_support::printer::{Printer, TableOptions, Tone};
@@ -23,6 +24,7 @@ use super::failover::pause;
 use super::host_name::resolve_among;
 use super::with_database;
 use crate::fleet_status;
+use crate::guest_account::{self, GuestAccountView};
 use crate::incident_summary::{FleetWithIncidents, needs_operator_urgently, summarize};
 
 /// The arguments of `compute-ha status`.
@@ -155,6 +157,8 @@ struct JournalStatus {
     paused_deciders: Vec<RunningDecider>,
     /// The pause that `compute-ha pause` has set.
     pause: Option<Pause>,
+    /// What the leader's latest audit has found.
+    guests: Option<GuestAccount>,
 }
 
 impl JournalStatus {
@@ -182,7 +186,9 @@ impl JournalStatus {
             let needs_operator = !incident.needs.is_empty();
             Reverse(needs_operator)
         });
+        let leader = deciders.iter().find(|decider| decider.is_leader);
         Ok(JournalStatus {
+            guests: leader.and_then(|leader| leader.status.as_ref()?.guests.clone()),
             open_incidents,
             paused_deciders: deciders.into_iter().filter(is_paused).collect(),
             pause,
@@ -215,6 +221,17 @@ impl JournalStatus {
         printer.text
     }
 
+    /// Returns the paragraph about the latest audit, or an empty string if there is none.
+    fn guest_account(&self, options: &TableOptions) -> String {
+        let mut printer = Printer::new(options);
+        if let Some(account) = &self.guests {
+            let text = guest_account::describe(account, Language::English);
+            printer.line("");
+            printer.paragraph("", &text, (account.down > 0).then_some(Tone::Doubtful));
+        }
+        printer.text
+    }
+
     fn stop_file_warning(&self) -> Option<String> {
         let hosts = sanitize(&self.paused_hosts().join(", "));
         Some(if self.paused_deciders.first()?.is_leader {
@@ -241,6 +258,8 @@ struct JsonOutput<'a, T> {
     stopped_deciders: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pause: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    guests: Option<GuestAccountView<'a>>,
 }
 
 /// Formats the status, or only the problems with `--problems`, in the requested format.
@@ -270,6 +289,7 @@ fn render_only_problems(
         }),
         stopped_deciders: journal_status.paused_hosts(),
         pause: journal_status.pause.as_ref().map(pause::to_json),
+        guests: journal_status.guests.as_ref().map(GuestAccountView::new),
     };
     let render_table = |options: &TableOptions| {
         let problems = render_problems(fleet, incidents, options);
@@ -288,6 +308,7 @@ fn render_full_status(
         status: FleetWithIncidents { fleet, incidents },
         stopped_deciders: journal_status.paused_hosts(),
         pause: journal_status.pause.as_ref().map(pause::to_json),
+        guests: journal_status.guests.as_ref().map(GuestAccountView::new),
     };
     let render_table = |options: &TableOptions| {
         let table = if args.details || !args.hosts.is_empty() {
@@ -295,7 +316,7 @@ fn render_full_status(
         } else {
             render_overview(fleet, incidents, options)
         };
-        journal_status.pause_warning(options) + &table
+        journal_status.pause_warning(options) + &table + &journal_status.guest_account(options)
     };
     format::text(args.format, &json_output, render_table)
 }

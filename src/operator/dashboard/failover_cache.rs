@@ -238,6 +238,7 @@ fn hash_decider(decider: &RunningDecider, hasher: &mut DefaultHasher) {
         status.cluster_modes.hash(hasher);
         status.is_stopped.hash(hasher);
         status.blockers.hash(hasher);
+        status.guests.hash(hasher);
         status.hosts_in_shared_outage.hash(hasher);
     }
 }

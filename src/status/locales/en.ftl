@@ -438,6 +438,19 @@ decider-leader = Leader: { $host }
 decider-standbys = Standby: { $hosts }
 decider-blocked = Failover is blocked
 decider-stopped = The stop file suspends all actions
+guests-audited = Guests at { $at } UTC: { $parts }
+guests-running = { $count } running
+guests-excused = { $count } { $why }
+guests-unchecked = { $count } not checked
+guests-none-down = none down
+guests-down = { $count } down ({ $names })
+excuse-never_launched = never started
+excuse-bare_metal = on bare metal
+excuse-owner = stopped by the owner
+excuse-shut_down_inside = shut down from inside
+excuse-in_progress = being worked on
+excuse-listed = listed as down before
+excuse-operator = left to an operator
 decider-shared-outage = Shared storage outage on { $count ->
         [one] { $count } host
        *[other] { $count } hosts

@@ -81,7 +81,7 @@ const WAITS: &[(&str, &[(&str, Source)])] = &[
         ("a degraded host whose drain an operator has ended is drained again", Fixed(&["drain/degradation::PAUSE_AFTER_DECLINE"])),
     ]),
     ("Escalation of", &[
-        ("a guest that is down, outside a failover", Fixed(&["alarm/record::DOWN_MAX"])),
+        ("a guest that is down, outside a failover", Fixed(&["alarm/timing::DOWN_MAX"])),
         ("anything that is blocked, such as by an OpenStack outage", Fixed(&["data/waits::BLOCKED_MAX"])),
         ("an unfenced host, or a guest that does not run", Fixed(&["data/waits::WAIT_MAX"])),
         ("an incident without progress", Fixed(&["incident/watchdog::STALLED_AFTER"])),
@@ -103,6 +103,10 @@ const NOT_WAITS_BY_NAME: [&str; 7] = [
 
 /// The other durations that an operator does not wait for. They pace requests, or say which events belong together.
 const NOT_WAITS: &[&str] = &[
+    "alarm/audit::PAUSE_MAX",
+    "alarm/audit::PAUSE_MIN",
+    "alarm/audit::REQUEST_SPACING",
+    "alarm/timing::NOISE_PERIOD",
     "data/records::RESTART_PERIOD",
     "drain/migrating::ROLLBACK_TIME",
     "fence/fencing::FIRST_READING_TIMEOUT",

@@ -123,6 +123,7 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
         is_stopped: true,
         missing: Vec::new(),
         hosts_in_shared_outage: 0,
+        guests: None,
         blockers: Vec::new(),
     };
     fs::create_dir(site.path("decider")).unwrap();
@@ -288,6 +289,7 @@ async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_n
         is_stopped: true,
         missing: Vec::new(),
         hosts_in_shared_outage: 0,
+        guests: None,
         blockers: Vec::new(),
     };
     let tenure = journal.acquire("ctl-1", Duration::ZERO).await;

@@ -156,7 +156,7 @@ on_each_engine! {
         let moved = Instance { running_at: Some(at(-480)), ..Instance::default() };
         let incident = closed_incident(&[("moved", moved), ("stayed", Instance::default())]);
         let record = FleetRecord { last_incident: 1, ..FleetRecord::default() };
-        store(&fleet.scratch, vec![Write::Fleet(record), Write::Incident(incident.into())], &[]).await;
+        store(&fleet.scratch, vec![Write::Fleet(record.into()), Write::Incident(incident.into())], &[]).await;
         let directory = tempfile::tempdir().unwrap();
         let _decider = decider_on(&fleet.scratch, directory.path());
         wait_for_outages(&fleet.scratch, &json!([["moved", "host_failed", "ran_again", 20.0]]));

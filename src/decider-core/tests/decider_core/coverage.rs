@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::coverage::Protection::{NeedsApproval, Protected, Unprotected, Unverified};
 use ha_decider_core::coverage::{
-    Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
-    outcomes, samples,
+    Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, assess, outcomes,
+    samples,
 };
 use ha_decider_core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Gateway, Group, Guest, GuestDevices,
@@ -103,25 +103,23 @@ fn service(host: &str) -> Service {
     }
 }
 
-fn workload(host: &str, id: String) -> Workload {
-    Workload {
-        server: Server {
-            name: id.clone(),
-            id,
-            host: Some(format!("{host}.cloud")),
-            vm_state: VmState::Active,
-            has_vtpm: Some(false),
-            size: SIZE,
-            ..Server::default()
-        },
-        is_bare_metal: false,
-        has_launched: true,
+fn server(host: &str, id: String) -> Server {
+    Server {
+        name: id.clone(),
+        id,
+        host: Some(format!("{host}.cloud")),
+        vm_state: VmState::Active,
+        has_vtpm: Some(false),
+        size: SIZE,
+        ..Server::default()
     }
 }
 
 fn guest(host: &str, instance: String) -> Guest {
     Guest {
         has_crashed: false,
+        has_stopped_itself: false,
+        is_hung: false,
         ran_until: None,
         instance,
         host: host.to_owned(),
@@ -204,7 +202,7 @@ impl Site {
                 stuck_volumes: Ok(BTreeMap::new()),
                 unread_marks: BTreeMap::new(),
                 services: HOSTS.map(service).into(),
-                workloads: per_instance(workload),
+                servers: per_instance(server),
                 catalog: BTreeSet::new(),
                 migrations: Vec::new(),
                 free: Ok(per_host(|_| SIZE)),
@@ -233,7 +231,7 @@ impl Site {
     }
 
     fn server(&mut self) -> &mut Server {
-        &mut self.input.cloud.workloads[0].server
+        &mut self.input.cloud.servers[0]
     }
 
     fn tag(&mut self, key: &str, value: &str) {
@@ -485,7 +483,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     }),
     (Unprotected, "power_off_limit:", |site| site.input.facts.decider.powered_off = (0..10).map(|it| it.to_string()).collect()),
     (Unprotected, "power_off_limit:", |site| site.stored.fleet.power_offs = (0..10).map(|it| (it.to_string(), now())).collect()),
-    (NeedsApproval, "nothing_running:", |site| site.input.cloud.workloads.iter_mut().for_each(|it| it.server.vm_state = VmState::Stopped)),
+    (NeedsApproval, "nothing_running:", |site| site.input.cloud.servers.iter_mut().for_each(|it| it.vm_state = VmState::Stopped)),
     (NeedsApproval, "disabled_in_nova:", |site| site.input.cloud.services[0].is_forced_down = true),
     (Protected, ":", |site| {
         site.input.cloud.services[0].is_enabled = false;
@@ -545,8 +543,8 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, "broker_unverified:", |site| site.record().broker_problem = Some("unknown user".into())),
     (Unprotected, ":instance_state", |site| site.server().vm_state = VmState::Paused),
     (Protected, ":", |site| site.server().vm_state = VmState::Stopped),
-    (Unprotected, ":instance_state", |site| { site.server().vm_state = VmState::Error; site.input.cloud.workloads[0].has_launched = false; }),
-    (Unprotected, ":vtpm", |site| site.input.cloud.workloads[0].server.has_vtpm = Some(true)),
+    (Unprotected, ":instance_state", |site| { site.server().vm_state = VmState::Error; site.input.cloud.servers[0].is_unlaunched = true; }),
+    (Unprotected, ":vtpm", |site| site.input.cloud.servers[0].has_vtpm = Some(true)),
     (Unprotected, ":instance_blocked", |site| site.input.guests.push(guest("b", "a1".into()))),
     (Protected, ":leftover_domain", |site| site.leave_domain("b")),
     (Unprotected, ":instance_blocked", |site| for name in ["b", "c", "d"] { site.leave_domain(name); }),
@@ -602,7 +600,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     }),
     (Unverified, ":right_unverified", |site| drop(site.input.preflight.rights.insert(Right::Evacuate, Access::Unverified("500".into())))),
     (Unprotected, ":no_capacity_estimated", |site| site.leave_room(0)),
-    (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.workloads[0].server.size.memory_mb += 1),
+    (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.servers[0].size.memory_mb += 1),
     (Protected, ":", |site| site.reserve_others("reserved", None)),
     (Unprotected, "no_target_host:no_capacity_estimated", |site| site.reserve_others("reserved", Some("far"))),
     (Protected, ":", |site| site.leave_room(1)),
@@ -610,7 +608,7 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     (Protected, ":", |site| {
         site.leave_room(1);
         site.tag("ha_priority", "-1");
-        site.input.cloud.workloads[1].server.has_vtpm = Some(true);
+        site.input.cloud.servers[1].has_vtpm = Some(true);
     }),
     (Unprotected, "no_fence_device approve_mode no_storage_observer:local_disk starts_on_boot", |site| {
         site.input.facts.devices.clear();
@@ -663,7 +661,7 @@ fn coverage_gap_does_not_affect_other_instances_or_hosts() {
         site.tag("evacuable", "false");
         site.input.facts.devices.remove("b");
         site.input.cloud.services[2].is_forced_down = true;
-        site.input.cloud.workloads[7].server.host = None;
+        site.input.cloud.servers[7].host = None;
     });
     let summary = &coverage.summary;
     let counts = Protection::ALL.map(|it| (summary.hosts.get(it), summary.instances.get(it)));
@@ -699,7 +697,7 @@ fn each_kind_of_failure_counts_the_instances_that_would_wait() {
 #[test]
 fn empty_host_has_no_findings_and_observer_has_no_row() {
     let coverage = report(|site| {
-        site.input.cloud.workloads.drain(..2);
+        site.input.cloud.servers.drain(..2);
         let mut observer = healthy_host("ctl-1");
         observer.is_compute = false;
         site.input.facts.hosts.insert("ctl-1".to_owned(), observer);
@@ -748,9 +746,9 @@ fn missing_data_adds_a_warning_and_leaves_instances_protected() {
                 .services
                 .iter_mut()
                 .for_each(|it| it.may_be_ironic = true);
-            cloud.workloads.push(Workload {
+            cloud.servers.push(Server {
                 is_bare_metal: true,
-                ..workload("ironic", "metal".to_owned())
+                ..server("ironic", "metal".to_owned())
             });
         }),
         ("capacity_unknown", |site| {
@@ -763,7 +761,7 @@ fn missing_data_adds_a_warning_and_leaves_instances_protected() {
             site.input.cloud.free.as_mut().unwrap().remove("d");
         }),
         ("flavors_hidden", |site| {
-            site.input.cloud.workloads[0].server.has_vtpm = None;
+            site.input.cloud.servers[0].has_vtpm = None;
         }),
     ];
     for (reason, inject) in cases {
@@ -783,7 +781,7 @@ fn report_for_a_host_with_many_instances_takes_linear_time() {
     let ids = || (0..50_000).map(|number| format!("{number:036}"));
     let coverage = report(|site| {
         site.leave_room(50);
-        site.input.cloud.workloads = ids().map(|id| workload("a", id)).collect();
+        site.input.cloud.servers = ids().map(|id| server("a", id)).collect();
         site.input.guests = ids().map(|id| guest("a", id)).collect();
     });
     assert_eq!(coverage.summary.instances.protected, 50);

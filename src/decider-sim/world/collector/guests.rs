@@ -32,6 +32,8 @@ pub(super) struct GuestReports {
     /// When the agent last sent a complete list.
     pub polled_at: UtcTime,
     crashed: BTreeSet<String>,
+    hung: BTreeSet<String>,
+    halted: BTreeSet<String>,
     /// The guests that were active at the end of the previous boot, and have not been seen active since.
     pub interrupted: BTreeSet<String>,
     /// When the `interrupted` guests were found stopped; None once the host has an active guest again.
@@ -40,7 +42,7 @@ pub(super) struct GuestReports {
     changed_at: BTreeMap<String, Seconds>,
     /// When each guest was last reported as active before its latest stop.
     ran_until: BTreeMap<String, UtcTime>,
-    /// When a guest was last reported as stopped, or the list last shrank.
+    /// When a guest was last reported as stopped or paused, or the list last shrank.
     lost_guest_at: Option<Seconds>,
 }
 
@@ -58,6 +60,8 @@ impl GuestReports {
             updated_at: now,
             polled_at: clock,
             crashed: BTreeSet::new(),
+            hung: BTreeSet::new(),
+            halted: BTreeSet::new(),
             interrupted: BTreeSet::new(),
             idle_since: None,
             changed_at: BTreeMap::new(),
@@ -94,7 +98,13 @@ impl GuestReports {
         self.updated_at = now;
         self.polled_at = clock.before(seconds_since_poll as f64);
         self.forget_ended_interruptions(hypervisor);
+        if sends_complete_list {
+            self.hung.clone_from(&hypervisor.hung_guests);
+        }
         // Comparing first saves an allocation for each host in each second.
+        if self.halted != hypervisor.halted {
+            self.halted.clone_from(&hypervisor.halted);
+        }
         if !self.crashed.iter().eq(hypervisor.crashed.keys()) {
             self.crashed = hypervisor.crashed.keys().cloned().collect();
             self.lost_guest_at = Some(now);
@@ -128,7 +138,7 @@ impl GuestReports {
                 Some(previous) if !have_states_expired => since = previous.since,
                 _ => {}
             }
-            if state == GuestState::Stopped && since == clock {
+            if matches!(state, GuestState::Stopped | GuestState::Paused) && since == clock {
                 self.lost_guest_at = Some(now);
             }
             self.states
@@ -174,10 +184,11 @@ impl GuestReports {
             .retain(|id| hypervisor.guests.get(id) == Some(&GuestState::Stopped));
     }
 
-    /// The time of the latest I/O error, or of a crash or a recent loss of a guest.
+    /// The time of the latest I/O error or hang, or of a crash or a recent loss of a guest.
     pub(super) fn troubled_at(&self, now: Seconds) -> Option<Seconds> {
         let mut states = self.states.values();
-        if self.are_current && states.any(|stored| stored.state == GuestState::IoError) {
+        let has_io_error = states.any(|stored| stored.state == GuestState::IoError);
+        if self.are_current && (has_io_error || !self.hung.is_empty()) {
             return Some(now);
         }
         let has_crash = !self.crashed.is_empty();
@@ -214,6 +225,8 @@ impl GuestReports {
                 nova_storage: None,
                 devices: GuestDevices::default(),
                 has_crashed: self.crashed.contains(id),
+                has_stopped_itself: stored.state == GuestState::Stopped && self.halted.contains(id),
+                is_hung: self.hung.contains(id),
                 ran_until: self.ran_until.get(id).copied(),
             });
         }

@@ -133,6 +133,13 @@ impl Collector {
         reports
     }
 
+    pub(crate) fn all_guests(&self) -> Vec<Guest> {
+        let hosts = self.hosts.iter();
+        hosts
+            .flat_map(|(name, record)| record.guests.select(name, |_| true))
+            .collect()
+    }
+
     /// The reports of one instance, from whichever hosts.
     pub(crate) fn reports_of(&self, instance: &str) -> Vec<Guest> {
         let no_host = "";

@@ -41,6 +41,8 @@ impl Cursor {
             // These two report that a failover has become impossible, or possible again.
             (EventKind::Blocked, None) => Some(Kind::Blocked),
             (EventKind::Unblocked, None) => Some(Kind::Unblocked),
+            // This one lists the instances that get no alarm.
+            (EventKind::NeedsOperator, None) => Some(Kind::NeedsOperator),
             (_, None) => None,
             (_, Some(incident)) => self.advance_incident(incident, entry_kind, entry, mode),
         }

@@ -20,7 +20,7 @@ use crate::notify::{Channel, Event, Kind};
 const CURSORS: &str = "notification_cursor";
 
 /// Maximum number of events in one notification, about 150 kB. The rest go into the next notification.
-const EVENTS_MAX: usize = 500;
+pub(super) const EVENTS_MAX: usize = 500;
 
 /// The number of journal entries read per query.
 const PAGE_ENTRIES: u32 = 1000;

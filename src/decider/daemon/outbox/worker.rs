@@ -3,7 +3,7 @@
 //!
 //! A channel's events come from the decider's journal, and its cursor is its position in that journal.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ha_support::backoff::Backoff;
 use ha_support::clock;
@@ -12,9 +12,9 @@ use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::{Metric as _, metrics};
 
 use super::cursor::Cursor;
-use super::queue::Queue;
+use super::queue::{EVENTS_MAX, Queue};
 use crate::journal::JournalError;
-use crate::notify::{Channel, Medium, Notification, SendError};
+use crate::notify::{Channel, Event, Kind, Medium, Notification, SendError};
 
 /// How often an idle channel reads the journal.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -24,6 +24,11 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
 /// The maximum backoff, which bounds the delivery delay after a server recovers.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// A tenant can crash guests at will. So after this many notifications of only crashes within [`CRASH_PERIOD`], further
+/// crashes wait for the end of that period or for any other event. A guest that stays down has its alarm.
+const CRASH_NOTIFICATIONS_MAX: usize = 3;
+const CRASH_PERIOD: Duration = Duration::from_secs(15 * 60);
 
 const DELIVERED: &str = "delivered";
 const RETRIED: &str = "retried";
@@ -65,6 +70,8 @@ pub(super) struct Worker {
     /// The cursor as last stored in the database. It lags behind `cursor` while the database is unavailable.
     saved_cursor: Cursor,
     backoff: Backoff,
+    /// When the recent notifications of only crashes were sent.
+    crashes_sent_at: Vec<Instant>,
 }
 
 impl Worker {
@@ -76,6 +83,7 @@ impl Worker {
             saved_cursor: cursor.clone(),
             cursor,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            crashes_sent_at: Vec::new(),
         }
     }
 
@@ -109,6 +117,15 @@ impl Worker {
     /// Sends at most one notification. Returns the pause before the next round.
     async fn send_next_notification(&mut self) -> Result<Duration, Failure> {
         let (events, next_cursor) = self.queue.read(&self.cursor).await?;
+        let is_new = self.cursor.sending_through.is_none();
+        if is_new && holds_crashes_back(&mut self.crashes_sent_at, &events, clock::now()) {
+            return Ok(self
+                .queue
+                .setup
+                .notifications
+                .notification_interval
+                .max(POLL_PERIOD));
+        }
         let mut pause = POLL_PERIOD;
         if let Some(notification) = Notification::new(&self.host, events) {
             // Store where the notification ends before sending it, so that a retry has the same ID and events, even if
@@ -180,9 +197,62 @@ impl Worker {
     }
 }
 
+/// Whether these events have to wait. If they are only crashes and need not, they are counted in `sent_at`.
+fn holds_crashes_back(sent_at: &mut Vec<Instant>, events: &[Event], now: Instant) -> bool {
+    // A full notification may be followed by an urgent event.
+    let is_partial = (1..EVENTS_MAX).contains(&events.len());
+    if !is_partial || events.iter().any(|event| event.kind != Kind::Crash) {
+        return false;
+    }
+    sent_at.retain(|at| now - *at < CRASH_PERIOD);
+    if sent_at.len() >= CRASH_NOTIFICATIONS_MAX {
+        return true;
+    }
+    sent_at.push(now);
+    false
+}
+
 impl Drop for Worker {
     fn drop(&mut self) {
         // A cancelled worker must no longer count as failing.
         self.stop_failing();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ha_decider_core::Policy;
+    use ha_model::UtcTime;
+
+    use super::super::event::describe;
+    use super::*;
+    use crate::journal::Entry;
+
+    fn event(kind: Kind) -> Event {
+        let entry = Entry {
+            id: 1,
+            at: UtcTime::from_unix_micros(0),
+            host: "n1".to_owned(),
+            incident: None,
+            kind: String::new(),
+            message: String::new(),
+        };
+        describe(entry, kind, None, Vec::new(), &Policy::default())
+    }
+
+    #[test]
+    fn a_series_of_crashes_waits_for_another_event_or_the_end_of_the_period() {
+        let now = clock::now();
+        let mut sent_at = Vec::new();
+        let crash = [event(Kind::Crash)];
+        let held = [(); 4].map(|()| holds_crashes_back(&mut sent_at, &crash, now));
+        assert_eq!(held, [false, false, false, true]);
+        let with_alarm = [event(Kind::Crash), event(Kind::NeedsOperator)];
+        assert!(!holds_crashes_back(&mut sent_at, &with_alarm, now));
+        assert!(!holds_crashes_back(
+            &mut sent_at,
+            &crash,
+            now + CRASH_PERIOD
+        ));
     }
 }

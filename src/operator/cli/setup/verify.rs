@@ -13,7 +13,7 @@ pub(super) async fn test_credential(settings: Settings) -> Result<(), DaemonErro
     let nova = Nova::new(settings, TIMEOUT);
     let cloud = nova.cloud().await.map_err(|error| failed(error.message))?;
     // Some rights can be tested only on an existing instance, so choose instances for them.
-    let test_instances = all_samples(cloud.workloads.iter().map(|workload| &workload.server));
+    let test_instances = all_samples(cloud.servers.iter());
     let results = nova.preflight(&test_instances).await;
     let mut problems = Vec::new();
     for right in Right::ALL {

@@ -22,6 +22,7 @@ use super::summary::grace_end;
 use crate::dashboard::api_response::{ApiError, json};
 use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::snapshot::SnapshotCache;
+use crate::guest_account::GuestAccountView;
 
 /// A time by the database clock (ISO 8601, UTC, no zone suffix).
 #[derive(Debug, Serialize, ToSchema)]
@@ -79,6 +80,8 @@ struct DeciderStatusView<'a> {
     /// Conditions that would currently block a failover, with a description for each code. Only the leader reports
     /// them.
     blockers: BTreeMap<&'a str, &'a str>,
+    /// Null for a standby, and before the leader's first audit.
+    guests: Option<GuestAccountView<'a>>,
 }
 
 /// A list of incidents. Open incidents come before closed ones, and each group is sorted newest first.
@@ -316,6 +319,7 @@ fn decider_view(decider: &RunningDecider) -> DeciderView<'_> {
                 .map(|blocker| (&*blocker.code, &*blocker.message))
                 .collect(),
             missing: status.missing.clone(),
+            guests: status.guests.as_ref().map(GuestAccountView::new),
         }
     });
     DeciderView {

@@ -17,7 +17,7 @@ use maud::{Html, html};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::{Failover, FailoverResult};
 use crate::dashboard::layout::{self, countdown, iso, with_code};
-use crate::incident_summary;
+use crate::{guest_account, incident_summary};
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
@@ -125,6 +125,9 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
         @if let Some(status) = failover.leader_status() {
+            @if let Some(account) = &status.guests {
+                p .decider { (guest_account::describe(account, cx.language)) }
+            }
             (render_blockers(cx, status))
             @let count = status.hosts_in_shared_outage;
             @if count > 0 {

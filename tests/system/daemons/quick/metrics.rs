@@ -119,7 +119,8 @@ fn standalone(site: &Loopback) -> Process {
 
 /// Metrics that a healthy daemon does not export: they count events that have not occurred, or belong to features that
 /// the shipped configuration does not enable.
-const NOT_SHOWN: [&str; 23] = [
+const NOT_SHOWN: [&str; 24] = [
+    "ceilometer_ha_decider_guests",
     "ceilometer_ha_broker_connected",
     "ceilometer_ha_decider_blocked",
     "ceilometer_ha_decider_host_incident",

@@ -79,6 +79,7 @@ impl Cloud {
             is_stopped: false,
             missing: Vec::new(),
             hosts_in_shared_outage: 0,
+            guests: None,
             blockers: Vec::new(),
         };
         journal.announce("ctl-1", &status).await.unwrap();
@@ -312,6 +313,8 @@ async fn execute(
 fn guest_on(host: &str, evidence: &Host) -> Guest {
     Guest {
         has_crashed: false,
+        has_stopped_itself: false,
+        is_hung: false,
         ran_until: None,
         instance: instance_on(host).id,
         host: host.to_owned(),

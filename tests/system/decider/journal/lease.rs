@@ -64,6 +64,7 @@ on_each_engine! {
             is_stopped: true,
             missing: vec!["Nova".to_owned()],
 hosts_in_shared_outage: 0,
+guests: None,
 blockers: Vec::new(),
         };
         leader.announce("ctl-2", &status).await.unwrap();

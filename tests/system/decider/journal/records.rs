@@ -69,7 +69,7 @@ fn request(incident: &mut Incident, fleet: &mut FleetRecord, guest: &str) -> Rep
     let requests = fleet.evacuations.entry(guest.to_owned()).or_default();
     requests.insert(incident.id, ago(0));
     let mut report = writes([incident.clone()]);
-    report.writes.push(Write::Fleet(fleet.clone()));
+    report.writes.push(Write::Fleet(fleet.clone().into()));
     report
 }
 
@@ -162,7 +162,7 @@ on_each_engine! {
             let record = HostRecord { is_abandoned, ..HostRecord::default() };
             report.writes.push(Write::Host(host.to_owned(), Box::new(record)));
         }
-        report.writes.push(Write::Fleet(FleetRecord { last_incident: 4, ..FleetRecord::default() }));
+        report.writes.push(Write::Fleet(FleetRecord { last_incident: 4, ..FleetRecord::default() }.into()));
         let messages = Vec::from_iter((0..600).map(|n| format!("{n} 🔥'")).chain(["🔥".repeat(70_000)]));
         report.events = messages.iter().map(|message| event(Some(1), message)).collect();
         report.events[0].host = "🔥".repeat(300);

@@ -60,9 +60,9 @@ impl Subject<'_> {
         let preflight = nova
             .preflight(&samples(&cloud, &[], &Policy::default()))
             .await;
-        assert_eq!((cloud.services.len(), cloud.workloads.len()), (3, 4));
-        let (size, free) = (cloud.workloads[0].server.size, cloud.free.unwrap());
-        assert!(size.memory_mb > 0 && cloud.workloads[0].has_launched);
+        assert_eq!((cloud.services.len(), cloud.servers.len()), (3, 4));
+        let (size, free) = (cloud.servers[0].size, cloud.free.unwrap());
+        assert!(size.memory_mb > 0 && !cloud.servers[0].is_unlaunched);
         let difference = free["node-3"].memory_mb - free["node-1"].memory_mb;
         assert_eq!(difference, 3 * size.memory_mb);
         let granted = [

@@ -289,7 +289,7 @@ async fn assert_hidden_image_keeps_its_mark(lab: &OpenStack, clouds_yaml: &str, 
         ]);
         assert_eq!(lab.request("admin", "glance", &line, &changes).0, 200);
         let cloud = client(clouds_yaml, LIMIT).cloud().await.unwrap();
-        assert_eq!(cloud.workloads[0].server.marks.len(), 1, "{is_hidden}");
+        assert_eq!(cloud.servers[0].marks.len(), 1, "{is_hidden}");
     }
 }
 
