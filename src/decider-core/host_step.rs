@@ -123,6 +123,7 @@ pub(super) fn run(
             ..surveyed
         }),
         fleet: &mut state.stored.fleet,
+        stored_incident: stored_incident.as_ref(),
         is_inherited,
         other_incidents: &state.stored.incidents,
         outbox: Outbox::new(&mut state.requests, output.listing_interval),

@@ -94,6 +94,8 @@ pub(super) struct Turn<'a> {
     pub(super) services: &'a Services,
     /// The survey with which the turn began. Use [`Self::host_instances`], since a phase may discard it.
     pub(super) surveyed: Option<HostInstances<'a>>,
+    /// The host's own incident, as it was stored before this turn.
+    pub(super) stored_incident: Option<&'a Incident>,
     /// The open incidents of all other hosts.
     pub(super) other_incidents: &'a BTreeMap<String, Incident>,
     pub(super) fleet: &'a mut FleetRecord,
@@ -529,6 +531,7 @@ impl<'a> Turn<'a> {
                     nova_host,
                     instances,
                     traced,
+                    resizes_since: self.stored_incident.and_then(Incident::lost_resizes_since),
                 },
                 pace,
             );

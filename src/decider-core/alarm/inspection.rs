@@ -296,6 +296,7 @@ fn survey_action(
         nova_host,
         instances: instances.into_iter().cloned().collect(),
         traced: watched.traced.iter().cloned().collect(),
+        resizes_since: None,
     }
 }
 

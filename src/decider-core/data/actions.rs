@@ -63,6 +63,9 @@ pub enum Action {
         instances: Vec<String>,
         /// The instances to trace, which means that their action history is also read from Nova.
         traced: Vec<String>,
+        /// If set, the [unclaimed resizes](crate::Migration::is_unclaimed_resize) of all hosts since this time are read
+        /// too, and their instances are traced.
+        resizes_since: Option<UtcTime>,
     },
     /// Reads the host's guests from the database alone: [`Outcome::Guests`].
     ListGuests,

@@ -4,6 +4,8 @@
 //! returns that allocation to the instance, and so overwrites the one that an evacuation has made meanwhile. The
 //! scheduler then overcommits the instance's host, and refuses to migrate the instance.
 //!
+//! A resize to the failed host that it has never claimed leaves the instance's allocation there.
+//!
 //! Nova can keep trying until the source is back, so the repair is the last step of an incident.
 
 use std::collections::BTreeSet;
@@ -34,12 +36,18 @@ pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
             .map(|migration| &migration.instance)
             .filter(has_stayed),
     );
+    ids.extend(
+        host_instances
+            .with_lost_resize(incident)
+            .map(|server| &server.id),
+    );
     let mut is_over = true;
     for id in ids {
         let action = Action::RepairAllocation {
             instance: id.clone(),
         };
         // A drain that was cancelled can leave a migration that is still running.
+        let server = host_instances.server(id);
         let resident = host_instances.resident(id);
         let is_still_moving = resident.is_some_and(|server| server.task_state.is_some());
         if is_still_moving || has_ended(turn, &action) {
@@ -48,7 +56,7 @@ pub(crate) fn repair(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         // The survey no longer lists an instance that was evacuated long ago.
         let label = match incident.instances.get(id) {
             Some(instance) => format!("{} ({id})", Name(&instance.name)),
-            None => resident.map_or(id.clone(), Server::label),
+            None => server.map_or(id.clone(), Server::label),
         };
         let what = format!("checking the allocation of {label} after its migration");
         turn.send_effect_with_retries(action, &what);

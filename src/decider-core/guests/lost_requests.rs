@@ -1,14 +1,17 @@
 //! Undoes what Nova's API has recorded for requests that were purged from a fenced host's queue.
 //!
 //! A starting nova-compute finishes or clears the tasks of a start, stop, delete, snapshot or outgoing move. Any other
-//! task would stay for ever and block its instance, and a volume would stay `detaching`.
+//! task would stay for ever and block its instance, and a volume would stay `detaching`. So would the task of another
+//! host's instance that this host was asked to claim for a resize.
 
 use std::time::Duration;
 
 use super::connections;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
-use crate::{Action, Incident, Instance, LastRequest, Phase, Server, VmState, between, seconds};
+use crate::{
+    Action, Incident, Instance, LastRequest, Phase, Server, Task, VmState, between, seconds,
+};
 
 /// How often the decider tries to clear a task. A guest that cannot start because of it is escalated.
 const ATTEMPTS_MAX: u32 = 3;
@@ -59,6 +62,13 @@ pub(crate) fn clear_tasks(turn: &mut Turn<'_>, incident: &Incident) -> bool {
             Some(request) => clear_task(turn, incident, server, request),
             None => is_history_read,
         };
+    }
+    for server in host_instances.with_lost_resize(incident) {
+        if server.task_state == Some(Task::ResizePrep)
+            && let Some(request) = server.last_request
+        {
+            is_over &= clear_task(turn, incident, server, request);
+        }
     }
     is_over
 }

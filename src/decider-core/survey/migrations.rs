@@ -13,7 +13,7 @@
 use ha_model::UtcTime;
 
 use super::host_instances::HostInstances;
-use crate::{Guest, InstanceState, Migration, Server, VmState};
+use crate::{Guest, InstanceState, Migration, Server, Task, VmState};
 
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
@@ -409,12 +409,18 @@ impl<'a> HostInstances<'a> {
 
     /// Whether an open record describes a migration that is really over, because Nova has failed to close it.
     ///
-    /// That is so if the instance is in `error` without a task, if a later migration has succeeded, or if no host ever
-    /// took the evacuation on and the instance is now idle on a host other than its source.
+    /// That is so if the instance is in `error` without a task, if a later migration has succeeded, if no host ever
+    /// took the evacuation on and the instance is now idle on a host other than its source, or if no host ever took the
+    /// resize on and its task is gone.
     fn has_ended_unrecorded(self, migration: &Migration, server: &Server) -> bool {
         let is_idle_away_from_source =
             server.task_state.is_none() && migration.source != server.host;
-        if server.is_idle_in_error() || (migration.is_unclaimed() && is_idle_away_from_source) {
+        let is_undone_resize = migration.is_unclaimed_resize()
+            && !server.task_state.as_ref().is_some_and(Task::is_resize);
+        if server.is_idle_in_error()
+            || (migration.is_unclaimed() && is_idle_away_from_source)
+            || is_undone_resize
+        {
             return true;
         }
         self.migrations_of(&server.id)
@@ -470,7 +476,7 @@ mod tests {
         ] {
             let server = Server {
                 host: Some(host.to_owned()),
-                task_state: task.map(crate::Task::from),
+                task_state: task.map(Task::from),
                 ..Server::default()
             };
             let migration = Migration {

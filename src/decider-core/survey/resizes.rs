@@ -5,16 +5,36 @@
 //! the guest. The instance is then `resized` until someone confirms that. Up to then, the source keeps its domain.
 //!
 //! Nova never repeats that request, and a starting nova-compute ignores both tasks.
+//!
+//! Before all that, the destination is asked to claim the instance. Until it has, the resize is *unclaimed*: its guest
+//! runs on the source with the task `resize_prep`, and its record names no destination.
 
-use ha_model::is_same_host;
+use ha_model::{UtcTime, is_same_host};
 
 use super::host_instances::HostInstances;
-use crate::{Guest, Migration, Server, Task, VmState};
+use crate::data::timer::after;
+use crate::{BLOCKED_MAX, Guest, Incident, Migration, Phase, Server, Task, VmState, WAIT_MAX};
 
 impl Migration {
     /// Whether this is a resize or a cold migration, which Nova carries out alike.
     pub(crate) fn is_resize(&self) -> bool {
         matches!(self.kind.as_str(), "resize" | "migration")
+    }
+
+    /// Whether this is a resize that no destination has begun. Its record holds the instance's allocation on the source.
+    pub fn is_unclaimed_resize(&self) -> bool {
+        self.is_resize() && self.status == "pre-migrating" && self.destination.is_none()
+    }
+}
+
+impl Incident {
+    /// While a fenced host returns, the earliest time at which a resize that was lost with its queue can have been
+    /// requested.
+    pub(crate) fn lost_resizes_since(&self) -> Option<UtcTime> {
+        let is_returning = matches!(self.phase, Phase::Recovering | Phase::Releasing);
+        let last_seen_at = self.last_seen_at.unwrap_or(self.failed_at);
+        (is_returning && self.fenced_at.is_some())
+            .then(|| last_seen_at.before(WAIT_MAX.as_secs_f64()))
     }
 }
 
@@ -35,6 +55,21 @@ impl<'a> HostInstances<'a> {
         resizes.any(|resize| {
             let server = self.server(&resize.instance);
             server.is_none_or(|server| server.task_state.as_ref().is_some_and(Task::is_resize))
+        })
+    }
+
+    /// Returns other hosts' instances whose last resize is unclaimed, and was requested while the scheduler could still
+    /// choose this host. Any working destination would have claimed it long before a fenced host is back.
+    pub(crate) fn with_lost_resize(self, incident: &Incident) -> impl Iterator<Item = &'a Server> {
+        let until = incident.fenced_at.map(|at| after(at, BLOCKED_MAX));
+        self.servers.iter().filter(move |server| {
+            let last = self.last_migration_of(&server.id);
+            !self.is_here(server)
+                && last.is_some_and(|last| {
+                    last.is_unclaimed_resize()
+                        && last.source == server.host
+                        && last.created_at < until
+                })
         })
     }
 

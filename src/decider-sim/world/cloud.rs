@@ -569,13 +569,17 @@ impl Cloud {
             nova_host,
             instances,
             traced,
+            resizes_since,
         } = &request.action
         else {
             panic!("{request:?} is not a survey");
         };
-        let inventory = nova_host
+        let mut inventory = nova_host
             .as_ref()
             .map(|host| self.nova.inventory(host, instances, traced, &self.faults));
+        if let (Some(inventory), Some(since)) = (&mut inventory, resizes_since) {
+            self.nova.add_unclaimed_resizes(inventory, *since);
+        }
         let ids: Vec<&str> = inventory
             .iter()
             .flat_map(|inventory| &inventory.servers)

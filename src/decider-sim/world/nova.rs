@@ -167,7 +167,7 @@ impl Instance {
     }
 
     /// The server as the decider sees it if it also reads the action history.
-    fn server_with_history(&self) -> Server {
+    pub(super) fn server_with_history(&self) -> Server {
         let mut server = self.server.clone();
         // The decider looks for unfinished rebuilds only in an instance that is in error.
         if server.vm_state == VmState::Error {

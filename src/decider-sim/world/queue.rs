@@ -113,6 +113,7 @@ impl Nova {
             }
         }
         self.lose_scheduled_rebuilds_on(host);
+        self.lose_unclaimed_resizes_to(host);
     }
 
     pub(super) fn lacks_queue(&self, host: &str) -> bool {

@@ -7,7 +7,8 @@
 //!
 //! The source stops the guest when it begins to copy, and keeps the domain until the resize is confirmed.
 
-use ha_decider_core::{AttachmentState, GuestState, Task, VmState};
+use ha_decider_core::{AttachmentState, GuestState, Inventory, Task, VmState};
+use ha_model::UtcTime;
 
 use super::nova::Nova;
 use super::nova_state::{Requester, Resize, ResizeStep};
@@ -41,6 +42,33 @@ impl Nova {
     pub(super) fn begin_to_confirm_resize(&mut self, id: &str) {
         let destination = self.instances[id].host().to_owned();
         self.add_resize_step(id, &destination, ResizeStep::Confirm, CONFIRMATION_TIME);
+    }
+
+    /// Drops the first requests that wait in a host's queue. The scheduler has already moved their allocations there.
+    pub(super) fn lose_unclaimed_resizes_to(&mut self, host: &str) {
+        let is_lost =
+            |resize: &mut Resize| resize.step == ResizeStep::Prepare && resize.destination == host;
+        for resize in self.resizes.extract_if(.., is_lost) {
+            if let Some(instance) = self.instances.get_mut(&resize.instance) {
+                instance.records.allocations = [host.to_owned()].into();
+            }
+        }
+    }
+
+    /// Adds the unclaimed resizes since this time that the inventory lacks, with their instances.
+    pub(super) fn add_unclaimed_resizes(&self, inventory: &mut Inventory, since: UtcTime) {
+        for record in &self.migrations {
+            if record.is_unclaimed_resize()
+                && record.created_at >= Some(since)
+                && !inventory.migrations.contains(record)
+                && let Some(instance) = self.instances.get(&record.instance)
+            {
+                inventory.migrations.push(record.clone());
+                let servers = &mut inventory.servers;
+                servers.retain(|server| server.id != record.instance);
+                servers.push(instance.server_with_history());
+            }
+        }
     }
 
     pub(super) fn advance_resizes(&mut self, machines: &mut Machines) {

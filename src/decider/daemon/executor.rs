@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use ha_db::{Database, StoreError};
 use ha_decider_core::{
-    Action, CephIdentity, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck,
-    Migration, Outcome, Request, Sessions, Survey, find_duplicates, match_services,
+    Action, CephIdentity, Failure, FailureKind, Guest, GuestState, Inventory, KDUMP_WAIT,
+    LevelCheck, Migration, Outcome, Request, Sessions, Survey, find_duplicates, match_services,
 };
 use ha_fence::{CHECK_REUSE, Fencer};
 use ha_model::{HostNames, Maintenance, Resolved, UtcTime};
@@ -83,9 +83,18 @@ impl Executor {
                 nova_host,
                 instances,
                 traced,
+                resizes_since,
             } => {
-                let survey = self.survey(host, nova_host.as_deref(), instances, traced);
-                survey.await.map(Outcome::Survey)
+                let mut inventory = None;
+                if let Some(nova_host) = nova_host {
+                    let nova = self.nova()?;
+                    let found =
+                        inventory.insert(nova.inventory(nova_host, instances, traced).await?);
+                    if let Some(since) = resizes_since {
+                        nova.add_unclaimed_resizes(found, *since).await?;
+                    }
+                }
+                self.survey(host, inventory).await.map(Outcome::Survey)
             }
             Action::ListGuests => {
                 let list = self.query_with_timeout(evidence::guest_list(&self.database, host));
@@ -273,22 +282,9 @@ impl Executor {
         Ok(list.guests.iter().any(is_client))
     }
 
-    /// Surveys a host: reads its instances and migrations from Nova, and then the agents' reports about the same
-    /// guests.
-    ///
-    /// `nova_host` is Nova's name for the host, or None if Nova does not know it. `instances` are also read, whichever
-    /// host they are on. For the `traced` instances, Nova's action history is read as well.
-    async fn survey(
-        &self,
-        host: &str,
-        nova_host: Option<&str>,
-        instances: &[String],
-        traced: &[String],
-    ) -> Result<Survey, Failure> {
-        let nova = match nova_host {
-            Some(name) => Some(self.nova()?.inventory(name, instances, traced).await?),
-            None => None,
-        };
+    /// Completes the survey of a host: adds the agents' reports about its guests, and about the instances that Nova
+    /// has just listed.
+    async fn survey(&self, host: &str, nova: Option<Inventory>) -> Result<Survey, Failure> {
         let servers = nova.iter().flat_map(|inventory| &inventory.servers);
         let instance_ids: Vec<String> = servers.map(|server| server.id.clone()).collect();
 

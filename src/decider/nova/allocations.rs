@@ -6,7 +6,8 @@
 //! For an evacuation, the scheduler adds the target host to the instance's allocations. The target removes that claim
 //! if its rebuild fails, but not if it dies or never receives the request. The next evacuation keeps the stale claim,
 //! so the capacity would stay in use for as long as the instance exists. A migration that is rolled back after an
-//! evacuation does the opposite, and removes the claim on the instance's new host.
+//! evacuation does the opposite, and removes the claim on the instance's new host. A resize that is lost before its
+//! destination has begun leaves the instance's claim there, and its own on the instance's host.
 
 use std::collections::BTreeMap;
 
@@ -79,6 +80,9 @@ impl Nova {
         // Placement is read first. It then rejects the update if a move begins after the instance was found idle.
         let placement = placement::client(&self.client);
         let found = read_allocations(&placement, instance).await?;
+        // These are over if the instance is found idle afterwards.
+        let resizes = self.unclaimed_resize_uuids(instance).await;
+        let resizes = resizes.map_err(CallError::Failed)?;
         let consumer = self.read_consumer(instance).await?;
         let Some(consumer) = consumer.filter(Consumer::is_settled) else {
             return Ok(Outcome::Done);
@@ -99,6 +103,11 @@ impl Nova {
             }
             let node_uuid = find_provider(&placement, node_name).await?;
             claims.add(node_uuid, &consumer)?;
+        }
+        // The node may have no room for both claims.
+        for resize in &resizes {
+            let resize = checked_uuid(resize).map_err(CallError::Failed)?;
+            remove_all_allocations(&placement, resize).await?;
         }
         if claims != found {
             write_allocations(&placement, instance, &claims).await?;
@@ -165,6 +174,15 @@ async fn write_allocations(
     let call = Call::with_body(Method::PUT, &path, &body);
     placement.call(&call).await.map_err(write_error)?;
     Ok(())
+}
+
+async fn remove_all_allocations(placement: &Client, consumer: &str) -> Result<(), CallError> {
+    let mut claims = read_allocations(placement, consumer).await?;
+    if claims.allocations.is_empty() {
+        return Ok(());
+    }
+    claims.allocations.clear();
+    write_allocations(placement, consumer, &claims).await
 }
 
 /// Placement answers 409 both to a concurrent change and to a claim that does not fit. Only the first is worth a retry.

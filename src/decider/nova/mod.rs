@@ -21,6 +21,7 @@ mod rebuilds;
 mod records;
 #[cfg(test)]
 mod repair_tests;
+mod resizes;
 mod rights;
 mod volumes;
 

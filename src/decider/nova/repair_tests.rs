@@ -21,6 +21,7 @@ const FOREIGN_PORT: &str = "00000000-0000-4000-8000-000000000003";
 const RESERVED: &str = "00000000-0000-4000-8000-000000000004";
 const CONNECTED: &str = "00000000-0000-4000-8000-000000000005";
 const USED: &str = "00000000-0000-4000-8000-000000000006";
+const RESIZE: &str = "00000000-0000-4000-8000-000000000007";
 const PROJECT: &str = "owner";
 
 /// A cloud with one instance, which is on the host `n1` and has lost its allocation.
@@ -28,6 +29,7 @@ struct Cloud {
     server: Value,
     ports: Vec<Value>,
     bindings: Value,
+    migrations: Value,
     /// None if Nova refuses to show it.
     topology: Option<Value>,
 }
@@ -46,6 +48,7 @@ impl Cloud {
             }),
             ports: vec![port(PORT, PROJECT)],
             bindings: json!([]),
+            migrations: json!([]),
             topology: Some(json!({"nodes": [{"cpu_pinning": {}}]})),
         }
     }
@@ -99,6 +102,8 @@ impl Cloud {
         Some(match resource {
             INSTANCE if target.path().contains("allocations") => json!({"allocations": {}}),
             INSTANCE => json!({"server": self.server}),
+            RESIZE => json!({"allocations": {"node": {"resources": {"MEMORY_MB": 512}}}}),
+            "os-migrations" => json!({"migrations": self.migrations}),
             "topology" => self.topology.clone()?,
             "resource_providers" => json!({"resource_providers": [{"uuid": "node", "name": "n1"}]}),
             "ports" => {
@@ -271,6 +276,26 @@ async fn an_ordinary_instance_gets_its_allocation_even_if_its_topology_is_hidden
     let mut cloud = Cloud::new();
     cloud.topology = None;
     assert_eq!(cloud.repair_allocation().await, None);
+}
+
+#[tokio::test]
+async fn only_an_unclaimed_resize_whose_task_is_gone_loses_its_allocation() {
+    for (destination, task, consumers) in [
+        (None, None, vec![RESIZE, INSTANCE]),
+        (Some("n2"), None, vec![INSTANCE]),
+        (None, Some("resize_prep"), vec![]),
+    ] {
+        let mut cloud = Cloud::new();
+        cloud.server["OS-EXT-STS:task_state"] = json!(task);
+        cloud.migrations = json!([{
+            "id": 1, "uuid": RESIZE, "instance_uuid": INSTANCE, "migration_type": "resize",
+            "status": "pre-migrating", "source_compute": "n1", "dest_compute": destination,
+        }]);
+        let (nova, changes) = cloud.serve();
+        nova.repair_allocation(INSTANCE).await.unwrap();
+        let expected: Vec<String> = consumers.iter().map(|id| format!("PUT {id}")).collect();
+        assert_eq!(*changes.lock(), expected, "{destination:?} {task:?}");
+    }
 }
 
 #[tokio::test]

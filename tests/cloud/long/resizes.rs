@@ -74,20 +74,11 @@ fn silent_guests<'a>(lab: &Lab, names: &[&'a str], ports: &[Json]) -> Vec<&'a st
         .collect()
 }
 
-/// Returns the instance's allocation to its source, and clears its task.
-fn undo_unclaimed_resize(lab: &Lab, id: &str) {
-    let migration = lab.sql(&format!(
+/// Returns the UUID of the instance's only migration.
+fn resize_of(lab: &Lab, id: &str) -> String {
+    lab.sql(&format!(
         "SELECT uuid FROM nova.migrations WHERE instance_uuid = '{id}'"
-    ));
-    let placement = |method: &str, consumer: &str, body: &Json| {
-        lab.api(&format!("{method} placement /allocations/{consumer}"), body)
-    };
-    let mut consumer = placement("GET", id, &Json::Null);
-    consumer["allocations"] = placement("GET", &migration, &Json::Null)["allocations"].take();
-    consumer["consumer_type"] = json!("INSTANCE");
-    placement("DELETE", &migration, &Json::Null);
-    placement("PUT", id, &consumer);
-    lab.act(id, &json!({"os-resetState": {"state": "active"}}));
+    ))
 }
 
 #[test]
@@ -169,9 +160,13 @@ fn every_guest_runs_again_whichever_step_its_resize_has_reached() {
     print_incident(&lab);
     println!("{}", states(&lab));
     assert_nothing_ran_twice(&lab, &ids.each_ref().map(String::as_str));
-    // A resize whose first request is purged stays in `resize_prep`, with its allocation on the destination. That is a
-    // known limit: see "Resizes" in docs/reference/decider-limits.md.
-    lab.run(&["wait", "unclaimed"]);
-    undo_unclaimed_resize(&lab, unclaimed);
+    for id in &ids {
+        lab.wait_for_status(id, "ACTIVE");
+    }
+    let allocations = lab.api(
+        &format!("GET placement /allocations/{}", resize_of(&lab, unclaimed)),
+        &Json::Null,
+    );
+    assert_eq!(allocations["allocations"], json!({}));
     lab.verify(&names);
 }

@@ -131,6 +131,7 @@ impl Situation {
                 nova_host: None,
                 instances: Vec::new(),
                 traced: Vec::new(),
+                resizes_since: None,
             };
             self.memory
                 .reads
@@ -169,6 +170,7 @@ impl Situation {
                 &self.services,
                 Fences::of(&self.stored),
             ),
+            stored_incident: None,
             other_incidents: &self.stored.incidents,
             fleet: &mut FleetRecord::default(),
             is_inherited: false,
