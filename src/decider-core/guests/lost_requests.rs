@@ -107,10 +107,9 @@ fn clear_task(
         .service()
         .and_then(|service| service.updated_at)
         .is_some_and(|reported_at| between(request.made_at, reported_at) > PICKUP_TIME_MAX);
-    // A resize's request was probably not purged, and is long older than the host's return.
-    let may_yet_resize = server.is_handed_over_by_resize()
-        && turn.timer.is_within(incident.phase_since, PICKUP_TIME_MAX);
-    if has_reported && has_waited && !may_yet_resize {
+    // A request that no purge has reached is long older than the host's return.
+    let has_just_returned = turn.timer.is_within(incident.phase_since, PICKUP_TIME_MAX);
+    if has_reported && has_waited && !has_just_returned {
         let what = format!(
             "clearing the task {} of {}, whose request was lost",
             server.task_name(),

@@ -25,6 +25,9 @@ use crate::{
 /// How long a guest may be reported as stopped during or after its launch, which redefines the domain.
 const LAUNCH_TIME: Duration = seconds(10);
 
+/// How much later than Nova an agent may report that a guest has started.
+const REPORT_DELAY: Duration = seconds(3);
+
 /// The shortest pause before a hard reboot that has had no effect is repeated.
 const REBOOT_RETRY: Duration = seconds(60);
 
@@ -71,7 +74,10 @@ pub(super) fn start(
     {
         return progress;
     }
-    if server.task_state.is_some() || guest.may_be_launching(entry, turn.timer) {
+    if server.task_state.is_some()
+        || guest.may_be_launching(entry, turn.timer)
+        || may_be_newly_started(turn, server)
+    {
         return Progress::Waiting("Nova is working on an instance");
     }
     if let Some(progress) = objection_unless_approved(turn, server, host_instances, entry, &guest) {
@@ -171,6 +177,17 @@ impl<'a> DownGuest<'a> {
         let has_just_stopped = !self.has_crashed && self.died_at.is_some_and(is_recent);
         was_just_started || has_just_stopped
     }
+}
+
+/// Whether the survey followed Nova's last change of an active instance so closely that its agent may not have reported
+/// someone else's start yet. If Nova's clock is far off in either direction, nothing is held up.
+fn may_be_newly_started(turn: &Turn<'_>, server: &Server) -> bool {
+    let (Some(survey), Some(changed_at)) = (turn.memory.reads.last_survey(), server.updated_at)
+    else {
+        return false;
+    };
+    let distance = survey.sent_at.seconds_since(changed_at).abs();
+    server.vm_state == VmState::Active && distance < REPORT_DELAY.as_secs_f64()
 }
 
 /// Returns what keeps the decider from starting a guest on the host on which Nova has it.
