@@ -60,10 +60,9 @@ struct GuestProblems {
 
 impl GuestProblems {
     fn on_host(state: &State, name: &str) -> GuestProblems {
-        let crashes_here = state.new_crashes().filter(|crash| crash.host == name);
         GuestProblems {
             duplicates: state.duplicates.on_host(name),
-            new_crashes: crashes_here.cloned().collect(),
+            new_crashes: state.new_crashes_on(name).cloned().collect(),
         }
     }
 }
@@ -123,8 +122,8 @@ pub(super) fn run(
             ..surveyed
         }),
         fleet: &mut state.stored.fleet,
-        stored_incident: stored_incident.as_ref(),
         is_inherited,
+        stored_incident: stored_incident.as_ref(),
         other_incidents: &state.stored.incidents,
         outbox: Outbox::new(&mut state.requests, output.listing_interval),
     };

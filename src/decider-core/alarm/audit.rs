@@ -51,16 +51,19 @@ pub(crate) fn advance(
         return;
     }
     let auditing = &state.watch.auditing;
-    if !auditing.is_pending && timer.is_due(auditing.ended_at, auditing.pause) {
+    let any_audit = Action::Audit {
+        scope: AuditScope::default(),
+    };
+    let is_pending = state.requests.pending_of_kind(&any_audit).next().is_some();
+    if !is_pending && timer.is_due(auditing.ended_at, auditing.pause) {
         let unhealthy = hosts.iter().filter(|(_, host)| !host.is_healthy());
         let excused = state.stored.fleet.excuses.keys();
         let scope = AuditScope {
             hosts: unhealthy.map(|(name, _)| (*name).clone()).collect(),
             instances: excused.cloned().collect(),
         };
-        state.watch.auditing.is_pending = true;
         let requests = &mut state.requests;
-        requests.send_for_fleet_unless_pending(Action::Audit { scope }, timer.now);
+        requests.send_for_fleet(Action::Audit { scope }, timer.now);
     }
     trace_next_host(state, timer);
 }
@@ -96,7 +99,6 @@ pub(crate) fn record(
     report: &mut Report,
 ) {
     let auditing = &mut state.watch.auditing;
-    auditing.is_pending = false;
     auditing.ended_at = Some(finished.at);
     let took = between(finished.sent_at, finished.at);
     auditing.pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);

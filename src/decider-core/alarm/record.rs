@@ -39,7 +39,7 @@ pub(crate) fn update(
         let alarm = state.stored.alarms.get(&name).cloned();
         match alarm {
             Some(alarm) if guests.is_empty() => {
-                // It is not `recovered`: nothing has checked the guests, which may still wait for their storage.
+                // It is not `recovered`: a guest may only be excused, and nothing has checked its ports and volumes.
                 let why = "no guest is known to be down any more";
                 close(
                     &mut state.stored,

@@ -3,6 +3,7 @@
 //! That is after [`DOWN_MAX`]. While Nova, an incident or an announced reboot is at work on the guest, that time does
 //! not count, for at most [`WAIT_MAX`] in all. A guest that an incident has escalated needs no alarm.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_model::UtcTime;
@@ -39,7 +40,16 @@ pub(super) fn update(
     report: &Report,
 ) {
     note_calls(state, timer, report);
+    if state
+        .watch
+        .hosts
+        .values()
+        .all(|watched| watched.down.is_empty())
+    {
+        return;
+    }
     let mut hosts = std::mem::take(&mut state.watch.hosts);
+    let attention = Attention::of(state, timer.now);
     for (name, watched) in hosts
         .iter_mut()
         .filter(|(_, watched)| !watched.down.is_empty())
@@ -60,11 +70,11 @@ pub(super) fn update(
                 || is_newly_dead
                 || guest.has_task
                 || guest.trouble == Trouble::Unwatched
-                || is_being_started(state, id);
+                || attention.starting.contains(id);
             if is_attended {
                 guest.attended_at = Some(timer.now);
             }
-            if is_escalated(state, name, id, guest) {
+            if attention.is_escalated(name, id, guest) {
                 guest.escalated_at = Some(timer.now);
             }
         }
@@ -116,25 +126,53 @@ fn awaits_fence(incident: &Incident, guest: &DownGuest, timer: Timer) -> bool {
             .is_none_or(|at| timer.is_within(at, FENCE_SLACK))
 }
 
-fn is_being_started(state: &State, id: &str) -> bool {
-    let mut incidents = state.stored.incidents.values();
-    incidents
-        .any(|incident| incident.phase != Phase::Failed && incident.goal(id) == Some(Goal::Start))
+/// What the incidents and alarms are doing for each guest. A mass outage has too many of them to search for every guest.
+#[derive(Default)]
+struct Attention<'a> {
+    /// The instances that an incident is starting.
+    starting: BTreeSet<&'a String>,
+    /// The instances that an alarm names.
+    alarmed: BTreeSet<&'a String>,
+    /// When each incident that still needs an operator has called one, by its host.
+    host_calls: BTreeMap<&'a String, UtcTime>,
+    /// The latest such call, by each instance that its incident has to start. An incident says nothing of a guest
+    /// that has only strayed to its host, until it has fenced that host.
+    instance_calls: BTreeMap<&'a String, UtcTime>,
 }
 
-/// Whether an alarm names the guest, or its incident still needs the operator whom it has called since the guest went
-/// down.
-fn is_escalated(state: &State, name: &str, id: &str, guest: &DownGuest) -> bool {
-    let mut alarms = state.stored.alarms.values();
-    let mut incidents = state.stored.incidents.values();
-    alarms.any(|alarm| alarm.ledger.contains_key(id))
-        || incidents.any(|incident| {
-            let is_its_incident = incident.host == name || incident.awaits_run_of(id);
-            let called_at = state.watch.called_at.get(&incident.host);
-            is_its_incident
-                && !incident.needs.is_empty()
-                && called_at.is_none_or(|at| *at >= guest.since)
-        })
+impl<'a> Attention<'a> {
+    fn of(state: &'a State, now: UtcTime) -> Self {
+        let mut attention = Attention::default();
+        for alarm in state.stored.alarms.values() {
+            attention.alarmed.extend(alarm.ledger.keys());
+        }
+        for incident in state.stored.incidents.values() {
+            // An earlier leader's call counts as recent.
+            let called_at = *state.watch.called_at.get(&incident.host).unwrap_or(&now);
+            let needs_operator = !incident.needs.is_empty();
+            if needs_operator {
+                attention.host_calls.insert(&incident.host, called_at);
+            }
+            let ledger = incident.ledger.iter();
+            for (id, _) in ledger.filter(|(_, entry)| entry.goal == Goal::Start) {
+                if incident.phase != Phase::Failed {
+                    attention.starting.insert(id);
+                }
+                if needs_operator {
+                    let latest = attention.instance_calls.entry(id).or_insert(called_at);
+                    *latest = called_at.max(*latest);
+                }
+            }
+        }
+        attention
+    }
+
+    /// Whether an alarm names the guest, or its incident still needs the operator whom it has called since the guest
+    /// went down.
+    fn is_escalated(&self, host: &String, id: &String, guest: &DownGuest) -> bool {
+        let called_at = self.host_calls.get(host).max(self.instance_calls.get(id));
+        self.alarmed.contains(id) || called_at.is_some_and(|at| *at >= guest.since)
+    }
 }
 
 /// Whether a guest that no alarm names needs one. `is_gathering` means that a notification is sent anyway.

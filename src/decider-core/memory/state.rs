@@ -11,7 +11,7 @@ use super::host_memory::HostMemory;
 use super::requests::Requests;
 use super::services::Services;
 use super::sessions::SessionHistory;
-use super::watch::Watch;
+use super::watch::{Watch, WatchedHost};
 use crate::{Crash, GuestAccount, Stored};
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
@@ -88,8 +88,20 @@ impl State {
 
     /// Returns the listed crashes, and the guests that a failed resize has stopped, that have not been handled yet.
     pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
-        let watched = self.watch.hosts.values();
-        let stopped_by_resize = watched.flat_map(|host| &host.stopped_by_resize);
+        self.new_crashes_with(self.watch.hosts.values())
+    }
+
+    /// The same for one host. In a shared outage, every host is watched and has a turn.
+    pub(crate) fn new_crashes_on(&self, name: &str) -> impl Iterator<Item = &Crash> {
+        self.new_crashes_with(self.watch.hosts.get(name))
+            .filter(move |crash| crash.host == name)
+    }
+
+    fn new_crashes_with<'a>(
+        &'a self,
+        watched: impl IntoIterator<Item = &'a WatchedHost>,
+    ) -> impl Iterator<Item = &'a Crash> {
+        let stopped_by_resize = watched.into_iter().flat_map(|host| &host.stopped_by_resize);
         self.crashes
             .iter()
             .chain(stopped_by_resize)

@@ -45,7 +45,6 @@ impl Watch {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Auditing {
-    pub(crate) is_pending: bool,
     /// When the latest audit ended, even if it failed, and the pause until the next.
     pub(crate) ended_at: Option<UtcTime>,
     pub(crate) pause: Duration,
