@@ -55,17 +55,26 @@ impl Blocker {
     }
 }
 
-/// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
-pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
+/// Whether the reason is a blocker for a host in this mode. In `observe` there is no failover to stop, but the guests
+/// of a host without an agent could be down unnoticed.
+fn is_blocker(reason: Reason, mode: Mode) -> bool {
+    if mode == Mode::Observe {
+        reason == Reason::NoAgent
+    } else {
+        Blocker::reasons().any(|blocker| blocker == reason)
+    }
+}
+
+/// Returns one blocker per reason, considering only hosts that have instances.
+pub fn blockers<'a>(rows: impl IntoIterator<Item = &'a HostRow>) -> Vec<Blocker> {
     let mut by_reason: BTreeMap<Reason, AffectedHosts<'_>> = BTreeMap::new();
     for row in rows {
-        if row.mode == Mode::Observe || row.instances.is_empty() {
+        if row.instances.is_empty() {
             continue;
         }
         let instance_findings = row.instances.iter().flat_map(|instance| &instance.findings);
         for finding in row.findings.iter().chain(instance_findings) {
-            let is_blocker = Blocker::reasons().any(|reason| reason == finding.reason);
-            if !is_blocker {
+            if !is_blocker(finding.reason, row.mode) {
                 continue;
             }
             let affected = by_reason.entry(finding.reason).or_insert(AffectedHosts {
@@ -95,6 +104,8 @@ impl AffectedHosts<'_> {
         let names = name_list(&self.hosts);
         let effect = if SAFEGUARD_REASONS.contains(&finding.reason) {
             "lack a safeguard"
+        } else if finding.reason == Reason::NoAgent {
+            "are not watched, so nobody would be told if they went down"
         } else {
             "would not be recovered"
         };

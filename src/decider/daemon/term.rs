@@ -240,9 +240,9 @@ impl Term {
     }
 
     fn current_blockers(&self, policy: &Policy, facts: &Facts) -> Vec<Blocker> {
-        // A decider that only observes has no failover that could be blocked.
+        // A decider that only observes has no failover that could be blocked, but must say which guests it cannot watch.
         if !policy.may_act() {
-            return Vec::new();
+            return self.coverage.blockers.clone();
         }
         let mut current = Vec::new();
         // While Nova is unavailable, a failed coverage report is not a separate blocker.

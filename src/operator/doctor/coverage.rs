@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use ha_decider_core::Access;
+use ha_decider_core::Mode;
 use ha_decider_core::coverage::{
     Blocker, HostRow, Latest, Protection, Reason, Summary, blockers, outcomes,
 };
@@ -60,9 +61,11 @@ pub(super) fn findings(
         findings.extend(judge_rights(summary, &age));
         findings.push(judge_gaps(summary, hosts, &age));
         findings.extend(judge_failure_kinds(hosts));
+        // A trial in `observe` mode may leave hosts out, which `judge_gaps` reports as a warning.
+        let acting_hosts = hosts.iter().filter(|row| row.mode != Mode::Observe);
         // Skip the cloud-wide blockers. They are permission problems, which `judge_rights` reports.
         findings.extend(
-            blockers(hosts)
+            blockers(acting_hosts)
                 .into_iter()
                 .filter(|blocker| !blocker.is_of_cloud)
                 .map(blocker_finding),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::coverage::Protection::{NeedsApproval, Protected, Unprotected, Unverified};
 use ha_decider_core::coverage::{
-    Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, assess, outcomes,
-    samples,
+    Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, assess, blockers,
+    outcomes, samples,
 };
 use ha_decider_core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Gateway, Group, Guest, GuestDevices,
@@ -712,6 +712,22 @@ fn observe_mode_warns_once_and_shows_what_auto_would_do() {
     assert_eq!(codes(&coverage.summary.findings), "observe_mode");
     assert_eq!(outcome(&coverage), (Protected, ":".to_owned()));
     assert_eq!(row(&coverage, "a").mode, Mode::Observe);
+}
+
+#[test]
+fn only_a_missing_agent_is_a_blocker_in_observe_mode() {
+    let coverage = report(|site| {
+        site.input.policy.mode = Mode::Observe;
+        site.remove_bmc();
+        site.input.facts.hosts.remove("b");
+    });
+    let found = blockers(&coverage.hosts);
+    let codes: Vec<&str> = found.iter().map(|blocker| &*blocker.code).collect();
+    assert_eq!(codes, ["no_agent"]);
+    assert!(
+        found[0].message.contains("on b.cloud are not watched"),
+        "{found:?}"
+    );
 }
 
 #[test]
