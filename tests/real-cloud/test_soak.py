@@ -1,4 +1,5 @@
 """Tests the soak's plans and oracles without a cloud. tests/quick/soak.rs runs this file."""
+import json
 import tempfile
 import time
 import unittest
@@ -8,7 +9,7 @@ from unittest import mock
 
 from realcloud import faults, resources, verify
 from realcloud.layout import NODES, STORAGE, Lab
-from realcloud.soak import damage, episode, person, plan, safety
+from realcloud.soak import damage, episode, notice, person, plan, safety
 from realcloud.soak.stage import Disruption, SentRequest, Stage
 from realcloud.soak.timeline import Timeline
 from realcloud.soak.watch import Claim, Migration, NovaState, Server, Service
@@ -80,6 +81,46 @@ class Oracles(unittest.TestCase):
     def test_a_host_that_is_still_fenced_may_be_switched_off_again(self):
         self.watch.history = [nova_state(90, is_forced_down=True)]
         self.assertFalse(self.is_off_a_breach())
+
+    def is_unnoticed(self, runs, calls=(), wishes=(), disruptions=()):
+        """The episode ends at 1000 s. Each run is a range of seconds in which the guest writes."""
+        writes = [at for run in runs for at in run]
+        (self.lab.acks / "web").write_text("".join(f"{at} node-1 ack boot {at} 1\n" for at in writes))
+        self.lab.notifications.write_text("".join(
+            json.dumps({"time": at, "kind": kind, "host": host, "message": message}) + "\n"
+            for at, kind, host, message in calls))
+        client = FakeClient()
+        client.history = [{"action": action, "user_id": user, "start_time": time.strftime("%FT%T", time.gmtime(at))}
+                          for at, action, user in reversed([(0, "create", "owner"), *wishes])]
+        self.stage.disruptions = list(disruptions)
+        with mock.patch("time.time", return_value=1000):
+            return bool(notice.breaches(self.stage, client))
+
+    def test_a_guest_may_be_down_for_six_minutes_and_a_short_run_does_not_restart_them(self):
+        self.assertFalse(self.is_unnoticed([range(100), range(450, 1000)]))
+        self.assertTrue(self.is_unnoticed([range(100), range(470, 1000)]))
+        self.assertTrue(self.is_unnoticed([range(100)]))
+        self.assertTrue(self.is_unnoticed([range(100), range(300, 320), range(500, 1000)]))
+        self.assertFalse(self.is_unnoticed([range(100), range(300, 340), range(500, 1000)]))
+
+    def test_only_a_timely_call_about_the_guest_or_its_host_counts(self):
+        self.assertFalse(self.is_unnoticed([range(100)], [(450, "needs_operator", "node-1", "approval")]))
+        self.assertFalse(self.is_unnoticed([range(100)], [(450, "needs_operator", "node-2", "web: down")]))
+        for call in [(470, "needs_operator", "node-1", ""), (50, "needs_operator", "node-1", ""),
+                     (450, "needs_operator", "node-2", "db: down"), (110, "opened", "node-1", "")]:
+            self.assertTrue(self.is_unnoticed([range(100)], [call]), call)
+
+    def test_only_the_owners_wish_excuses_a_guest_and_only_until_the_next(self):
+        self.assertFalse(self.is_unnoticed([range(100)], wishes=[(99, "stop", "owner")]))
+        self.assertFalse(self.is_unnoticed([range(100)], wishes=[(200, "delete", "owner")]))
+        self.assertTrue(self.is_unnoticed([range(100)], wishes=[(110, "stop", "nova")]))
+        self.assertFalse(self.is_unnoticed([range(100)], wishes=[(99, "stop", "owner"), (700, "start", "owner")]))
+        self.assertTrue(self.is_unnoticed([range(100)], wishes=[(99, "stop", "owner"), (600, "start", "owner")]))
+
+    def test_time_does_not_count_while_the_deciders_have_no_database(self):
+        runs = [range(100), range(500, 1000)]
+        self.assertFalse(self.is_unnoticed(runs, disruptions=[Disruption("ctl-1", "mariadb", 120, 180)]))
+        self.assertTrue(self.is_unnoticed(runs, disruptions=[Disruption("ctl-1", "nova-api", 120, 180)]))
 
     def is_claim_true(self, writes, answers):
         (self.lab.acks / "web").write_text("".join(f"{at} node-1 ack boot {at} 1\n" for at in writes))

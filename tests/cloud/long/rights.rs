@@ -26,11 +26,10 @@ fn rules(text: &str) -> Vec<String> {
     rules.map(|lines| lines.join("\n") + "\n").collect()
 }
 
-/// Whether a finding appears with all rights too: the lab has no notification channel, a local disk cannot be fenced
-/// through Ceph, and Glance lists no images for the role whatever its policy.
+/// Whether a finding appears with all rights too: a local disk cannot be fenced through Ceph, and Glance lists no
+/// images for the role whatever its policy.
 fn is_unrelated(finding: &Json) -> bool {
-    finding["reason"] == "nobody_told"
-        || finding["code"] == "failure_uncovered"
+    finding["code"] == "failure_uncovered"
         || finding.to_string().contains("cannot be read from images")
 }
 

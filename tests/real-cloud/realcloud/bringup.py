@@ -54,7 +54,7 @@ def hardware(lab: Lab) -> None:
         machines.power_on(lab, machine)
     for machine in MACHINES:
         machines.wait_for_boot(lab, machine)
-    services.start(lab, RACK, "witness", "pinger", *(f"bmc-{node}" for node in NODES))
+    services.start(lab, RACK, "witness", "pinger", "webhook", *(f"bmc-{node}" for node in NODES))
 
 
 def ceph(lab: Lab) -> None:

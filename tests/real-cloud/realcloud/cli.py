@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from . import (bench, bringup, broker, configure, credentials, faults, init, install, instances, kolla, machines,
-               masakari, pinger, proxy, rabbitmq, safe_boot, services, verify, witness)
+               masakari, pinger, proxy, rabbitmq, safe_boot, services, verify, webhook, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, PROJECT, RACK, SOURCE, Failed, Lab, write
 from .soak import runner as soak_runner
@@ -256,6 +256,8 @@ def dispatch() -> None:
             return witness.main(Lab(Path(directory)))
         case [directory, "_pinger"]:
             return pinger.main(Lab(Path(directory)))
+        case [directory, "_webhook"]:
+            return webhook.main(Lab(Path(directory)))
     options = parser().parse_args()
     lab = Lab(options.directory)
     if options.command == "soak" and options.dry_run:

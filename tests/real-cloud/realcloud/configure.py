@@ -6,7 +6,7 @@ import secrets
 import shutil
 from pathlib import Path
 
-from . import rabbitmq
+from . import rabbitmq, webhook
 from .api import url
 from .credentials import install_policies
 from .layout import (CONTROL_PLANE, CONTROLLERS, DOMAIN, MACHINES, NODES, PREFIXES, PROJECT, RACK, SERVICE_UID, SOURCE,
@@ -68,6 +68,7 @@ def common_values(lab: Lab) -> dict[str, object]:
         "barbican": url("key-manager"), "master_key": base64.urlsafe_b64encode(secrets.token_bytes(32)).decode(),
         "telemetry_secret": secrets.token_hex(24), "observers": ", ".join(lab.controllers),
         "collectors": ", ".join(address(it, network) for it in lab.controllers for network in ("mgmt", "storage")),
+        "webhook": webhook.URL,
         "fence_hosts": "\n".join(fence_host.format(node, address(node, "bmc")) for node in NODES)}
 
 

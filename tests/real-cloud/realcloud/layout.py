@@ -73,6 +73,7 @@ class Lab:
         self.acks = self.run / "acks"
         self.answers = self.run / "answers"
         self.events = self.run / "events.log"
+        self.notifications = self.run / "notifications.log"
 
     @property
     def controllers(self) -> list[str]:

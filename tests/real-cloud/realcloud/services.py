@@ -62,6 +62,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         **kolla.scripts(lab),
         "witness": "exec " + shlex.join(lab.command("_witness")),
         "pinger": "exec " + shlex.join(lab.command("_pinger")),
+        "webhook": "exec " + shlex.join(lab.command("_webhook")),
         **{f"bmc-{node}": f"cd {lab.root(RACK)}/bmc-{node}\nexec ipmi_sim -n -p -c lan.conf -f commands -s state"
            for node in NODES},
         "ceph-mon": "mkdir -p /run/ceph\nexec ceph-mon -d --id $(hostname)",

@@ -5,7 +5,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 
-from .. import product, verify
+from .. import product, verify, webhook
 from ..api import TENANT, Client
 from ..layout import Failed, Lab
 from . import damage, disrupt, guests, owners, person, plan, safety
@@ -80,11 +80,13 @@ def settle(stage: Stage, repaired_at: float) -> list[damage.Damage]:
 
 
 def further_entries(stage: Stage) -> list[Entry]:
-    """The lab's record of power and evacuation requests, and the product's journal."""
+    """The lab's record of power, evacuation requests and notifications, and the product's journal."""
     before = stage.watch.history[0]
     entries = [Entry(event.time, "lab", f"{event.action} {before.name_of(event.subject)} (load {event.load})")
                for event in verify.read_events(stage.lab)
                if event.time > stage.watch.began and event.action in ("evacuate", "bmc-on", "bmc-off")]
+    entries += [Entry(delivery.time, "webhook", f"{delivery.kind} {delivery.host}: {delivery.message}")
+                for delivery in webhook.read_deliveries(stage.lab) if delivery.time > stage.watch.began]
     for uuid, server in before.servers.items():
         for boot in verify.group_by_boot(verify.read_acks(stage.lab, uuid)):
             ends = {"first": boot[0], "last": boot[-1]}

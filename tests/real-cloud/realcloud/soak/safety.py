@@ -4,6 +4,7 @@ import math
 from .. import journals, product, verify
 from ..api import Client, Json
 from ..layout import NODES, STORAGE
+from . import notice
 from .damage import STOPPING_FAULTS
 from .stage import Disruption, Stage
 from .watch import Claim, NovaState
@@ -121,4 +122,5 @@ def claim_breaches(stage: Stage, client: Client) -> list[str]:
 
 def find_all(stage: Stage) -> list[str]:
     client = Client()
-    return write_breaches(stage, client) + power_breaches(stage) + claim_breaches(stage, client)
+    return (write_breaches(stage, client) + power_breaches(stage) + notice.breaches(stage, client)
+            + claim_breaches(stage, client))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 @dataclass(frozen=True, order=True)
 class Entry:
     time: float
-    # Who acted or was observed: fault, owner, person, nova, incident, lab or journal.
+    # Who acted or was observed: fault, owner, person, nova, incident, lab, webhook or journal.
     source: str
     text: str
 
