@@ -255,6 +255,12 @@ impl Lab {
         Some(parse_time(time))
     }
 
+    /// Returns the events that the webhook has received, each with `time`, `kind`, `host` and `message`.
+    pub(crate) fn notifications(&self) -> Vec<Json> {
+        let log = self.read_log("notifications.log");
+        log.lines().map(|line| line.parse().unwrap()).collect()
+    }
+
     /// Returns the wall-clock time of the first answer to a ping that came from this MAC address after `since`.
     pub(crate) fn first_answer(&self, mac: &str, since: Duration) -> Option<Duration> {
         let log = self.read_log(&format!("answers/{mac}"));

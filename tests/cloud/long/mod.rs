@@ -14,6 +14,7 @@ mod doctor;
 mod drain;
 mod duplicates;
 mod guests;
+mod guests_down;
 mod kolla;
 mod lost_evacuations;
 mod masakari;

@@ -5,16 +5,19 @@
  *     ack BOOT SEQUENCE UPTIME
  *
  * Record n is in sector n of the journal. After a boot, writing continues at the first empty sector.
+ * The line "poweroff" on the console makes the guest power itself off.
  */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <glob.h>
 #include <net/if.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/mount.h>
+#include <sys/reboot.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -52,6 +55,14 @@ static void raise_interface(void)
 {
     struct ifreq request = {.ifr_name = "eth0", .ifr_flags = IFF_UP};
     ioctl(socket(AF_INET, SOCK_DGRAM, 0), SIOCSIFFLAGS, &request);
+}
+
+static void obey_console(void)
+{
+    char line[16] = "";
+    struct pollfd console = {.fd = STDIN_FILENO, .events = POLLIN};
+    if (poll(&console, 1, 0) > 0 && read(STDIN_FILENO, line, sizeof line - 1) > 0 && !strcmp(line, "poweroff\n"))
+        reboot(RB_POWER_OFF);
 }
 
 static long first_empty_sector(int disk)
@@ -97,6 +108,7 @@ int main(void)
         sequence = first_empty_sector(second);
     printf("start %s %ld %.2f\n", boot, sequence, uptime());
     for (;; usleep(PERIOD_MICROSECONDS)) {
+        obey_console();
         memset(buffer, 0, SECTOR);
         snprintf(buffer, SECTOR, MAGIC "%s %ld\n", boot, sequence);
         if (append(disk, sequence) && (second < 0 || append(second, sequence)))

@@ -39,7 +39,7 @@ def intercepting(application: Application, faults: Path, events: list[str]) -> A
         if path.endswith("/action"):
             body = environ["wsgi.input"].read()
             environ["wsgi.input"] = io.BytesIO(body)
-        request = f"{environ['REQUEST_METHOD']} {path} {body.decode()}"
+        request = f"{environ['REQUEST_METHOD']} {path} {body.decode()} {environ['QUERY_STRING']}"
         status = injected_status(faults, request)
         if status in ("hang", "hold"):
             hang(faults, request, status)
