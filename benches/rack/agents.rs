@@ -16,7 +16,7 @@ use crate::samples;
 use crate::support::loopback::{Loopback, SECRET, host_key};
 
 pub(crate) const OBSERVERS: [&str; 3] = ["control-1", "control-2", "control-3"];
-const FIRST_OBSERVER_NUMBER: u16 = 101;
+const FIRST_OBSERVER_NUMBER: u16 = 1001;
 
 /// The intervals of the shipped pipeline.
 const FAST_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,12 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::iter;
 use std::net::Ipv4Addr;
 
 use ceilometer_ha::standalone::demo::{Cloud, Host, Instance, stable_uuid};
 use ha_model::UtcTime;
-
-pub(crate) const HOSTS: usize = 60;
 
 /// Every this many guests, one has a volume.
 const VOLUME_EVERY: usize = 3;
@@ -20,6 +19,9 @@ const EVACUATION_SECONDS: f64 = 6.0;
 /// Instances have all of Nova's fields, since parsing them is part of the decider's cost.
 const SERVER_FIELDS: &str = include_str!("../../tests/support/server_fields.json");
 
+/// When each instance has last changed.
+pub(crate) const LONG_AGO: &str = "2020-01-01T00:00:00Z";
+
 /// The second octet of each network. All are on loopback, so that no program can reach another machine.
 #[derive(Clone, Copy)]
 pub(crate) enum Network {
@@ -30,22 +32,29 @@ pub(crate) enum Network {
 
 impl Network {
     pub(crate) fn address(self, number: u16) -> Ipv4Addr {
-        Ipv4Addr::new(127, self as u8, 0, number.try_into().unwrap())
+        let [high, low] = number.to_be_bytes();
+        Ipv4Addr::new(127, self as u8, high, low)
     }
 }
 
-pub(crate) fn build(guests_per_host: usize, now: UtcTime) -> Cloud {
-    let hosts: Vec<String> = (1..=HOSTS)
-        .map(|number| format!("compute-{number:02}"))
+/// Builds a host for each of these numbers of guests.
+pub(crate) fn build(guest_counts: &[usize], now: UtcTime) -> Cloud {
+    let hosts: Vec<String> = (1..=guest_counts.len())
+        .map(|number| format!("compute-{number:03}"))
         .collect();
-    let guests = (0..HOSTS * guests_per_host)
-        .map(|number| guest(number, &hosts[number / guests_per_host]))
+    let guests = hosts
+        .iter()
+        .zip(guest_counts)
+        .flat_map(|(host, count)| iter::repeat_n(host, *count))
+        .enumerate()
+        .map(|(number, host)| guest(number, host))
         .collect();
     let mut cloud = Cloud::new(&hosts, guests, now);
     cloud.instances_per_host_max = GUESTS_PER_HOST_MAX;
     cloud.migration_seconds = EVACUATION_SECONDS;
     cloud.migrates_in_parallel = true;
     cloud.further_server_fields = serde_json::from_str(SERVER_FIELDS).unwrap();
+    cloud.further_server_fields["updated"] = LONG_AGO.into();
     cloud
 }
 
@@ -62,7 +71,7 @@ pub(crate) fn system_uuid(host: &Host) -> String {
 }
 
 fn guest(number: usize, host: &str) -> Instance {
-    let name = format!("guest-{number:04}");
+    let name = format!("guest-{number:05}");
     let has_volume = number.is_multiple_of(VOLUME_EVERY);
     Instance {
         project: stable_uuid(&format!("project {}", number % PROJECTS)).replace('-', ""),

@@ -26,12 +26,12 @@ pub(crate) struct Devices {
 }
 
 pub(crate) fn monitors() -> [SocketAddr; 3] {
-    [201, 202, 203].map(|number| (Network::Storage.address(number), 6789).into())
+    [1101, 1102, 1103].map(|number| (Network::Storage.address(number), 6789).into())
 }
 
 impl Devices {
     pub(crate) fn install(directory: &Path, cloud: &Cloud) -> Devices {
-        for name in ["bmcs", "blocklist"] {
+        for name in ["bmcs", "off", "blocklist"] {
             fs::create_dir_all(directory.join(name)).unwrap();
         }
         for (name, script) in PROGRAMS {
@@ -58,6 +58,12 @@ impl Devices {
 
     pub(crate) fn cut_bmc_power(&self, host: &Host) {
         fs::remove_file(self.bmc_file(host)).unwrap();
+    }
+
+    /// Makes the host's BMC report off.
+    pub(crate) fn report_off(&self, host: &Host) {
+        let address = Network::Bmc.address(host.number);
+        fs::write(self.directory.join(format!("off/{address}")), "").unwrap();
     }
 
     pub(crate) fn is_any_host_blocklisted(&self) -> bool {

@@ -4,7 +4,8 @@
 //! lose their power together with their BMCs, so they are fenced by Ceph's blocklist.
 //!
 //! `cargo bench --bench rack` runs both cases, and `-- small` or `-- large` only one. It fails if a guest is not
-//! recovered, an operator is called, or the leader loses its lease.
+//! recovered, an operator is called, or the leader loses its lease. `-- audit` measures the [`audit`] of 50,000
+//! instances instead.
 
 // A benchmark reads the clock and may panic on the first error.
 #![allow(
@@ -16,12 +17,14 @@
 )]
 
 mod agents;
+mod audit;
 mod cloud;
 mod controller;
 mod costs;
 mod devices;
 mod openstack;
 mod outage;
+mod region;
 mod samples;
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -29,8 +32,7 @@ mod support;
 use std::env;
 use std::process::ExitCode;
 
-use crate::cloud::HOSTS;
-use crate::outage::{Outage, Outcome};
+use crate::outage::{HOSTS, Outage, Outcome};
 
 const SMALL: Outage = Outage {
     failed_hosts: 2,
@@ -43,7 +45,20 @@ const LARGE: Outage = Outage {
 
 fn main() -> ExitCode {
     let has = |word: &str| env::args().any(|argument| argument == word);
-    let outages = match (has("small"), has("large")) {
+    let has_passed = if has("audit") {
+        audit::measure()
+    } else {
+        compare_outages(has("small"), has("large"))
+    };
+    if has_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}
+
+fn compare_outages(has_small: bool, has_large: bool) -> bool {
+    let outages = match (has_small, has_large) {
         (true, false) => vec![SMALL],
         (false, true) => vec![LARGE],
         _ => vec![SMALL, LARGE],
@@ -54,11 +69,7 @@ fn main() -> ExitCode {
         large.costs.print_ratios(&small.costs);
     }
     let is_clean = |outcome: &Outcome| outcome.needs.is_empty() && outcome.lease_changes == 0;
-    if outcomes.iter().all(is_clean) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    outcomes.iter().all(is_clean)
 }
 
 fn measure(outage: Outage) -> Outcome {

@@ -1,34 +1,55 @@
-//! Serves the demo's Nova on loopback, adds Neutron and Cinder, and counts and delays every request.
+//! Serves the demo's Nova on loopback, adds Neutron and Cinder, and records and delays every request.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use ceilometer_ha::standalone::demo::{Cloud, Instance, SharedCloud, nova_routes};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::cloud::LONG_AGO;
+
 /// How long each request takes.
 const LATENCY: Duration = Duration::from_millis(50);
+
+/// How long a page of the listing of all instances takes. A real Nova needs longer for 1,000 instances.
+const PAGE_LATENCY: Duration = Duration::from_secs(1);
 
 /// The type and path of each service that this module adds.
 const SERVICES: [(&str, &str); 2] = [("network", "network"), ("volumev3", "volume/v3")];
 
 type Filters = Query<BTreeMap<String, String>>;
 
+/// A request that has arrived.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) at: Instant,
+    /// The path and the query.
+    pub(crate) target: String,
+}
+
+type Calls = Arc<Mutex<Vec<Call>>>;
+
+impl Call {
+    /// Whether it asks for a page of the listing of all instances.
+    pub(crate) fn is_page(&self) -> bool {
+        self.target.contains("/servers/detail?all_tenants=1&limit=")
+    }
+}
+
 /// The running APIs, which end on drop.
 pub(crate) struct OpenStack {
     url: String,
-    requests: Arc<AtomicU64>,
+    calls: Calls,
     _runtime: Runtime,
 }
 
@@ -39,8 +60,8 @@ impl OpenStack {
         let binding = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let listener = runtime.block_on(binding).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let requests = Arc::<AtomicU64>::default();
-        let counting = middleware::from_fn_with_state(Arc::clone(&requests), count_and_delay);
+        let calls = Calls::default();
+        let recording = middleware::from_fn_with_state(Arc::clone(&calls), record_and_delay);
         let routes = Router::new()
             .route("/network/v2.0/ports", get(ports))
             .route(
@@ -51,11 +72,12 @@ impl OpenStack {
             .route("/volume/v3/attachments", get(attachments))
             .with_state(cloud.clone())
             .merge(nova_routes(cloud.clone(), &SERVICES))
-            .layer(counting);
+            .layer(middleware::from_fn_with_state(cloud.clone(), show_stops))
+            .layer(recording);
         runtime.spawn(axum::serve(listener, routes).into_future());
         OpenStack {
             url,
-            requests,
+            calls,
             _runtime: runtime,
         }
     }
@@ -68,18 +90,42 @@ impl OpenStack {
 
     /// The number of requests so far.
     pub(crate) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::Relaxed)
+        self.calls.lock().unwrap().len() as u64
+    }
+
+    /// The requests that have arrived after this time.
+    pub(crate) fn calls_after(&self, time: Instant) -> Vec<Call> {
+        let calls = self.calls.lock().unwrap();
+        calls[calls.partition_point(|call| call.at <= time)..].to_vec()
     }
 }
 
-async fn count_and_delay(
-    State(requests): State<Arc<AtomicU64>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    requests.fetch_add(1, Ordering::Relaxed);
-    tokio::time::sleep(LATENCY).await;
+async fn record_and_delay(State(calls): State<Calls>, request: Request, next: Next) -> Response {
+    let call = Call {
+        at: Instant::now(),
+        target: request.uri().to_string(),
+    };
+    let latency = if call.is_page() {
+        PAGE_LATENCY
+    } else {
+        LATENCY
+    };
+    calls.lock().unwrap().push(call);
+    tokio::time::sleep(latency).await;
     next.run(request).await
+}
+
+/// Answers a request for the action history of a stopped instance with its owner's stop.
+async fn show_stops(State(cloud): State<SharedCloud>, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    let is_stopped = |guest: &&Instance| guest.vm_state == "stopped" && path.contains(&guest.id);
+    if !path.ends_with("/os-instance-actions") || find_guest(&cloud.lock(), is_stopped).is_err() {
+        return next.run(request).await;
+    }
+    let stop = json!({"action": "stop", "user_id": "owner", "start_time": LONG_AGO});
+    json!({"instanceActions": [stop]})
+        .to_string()
+        .into_response()
 }
 
 async fn ports(

@@ -11,6 +11,10 @@ use crate::devices::monitors;
 /// How long an observer leaves a host that has stopped answering undecided.
 const UNDECIDED_SECONDS: f64 = 3.0;
 
+/// libvirt's states of a domain.
+const RUNNING: i64 = 1;
+const SHUT_OFF: i64 = 5;
+
 const NETWORKS: [Network; 2] = [Network::Management, Network::Storage];
 const NOVA_POOL: &str = "rbd:vms";
 const CINDER_POOL: &str = "rbd:volumes";
@@ -41,7 +45,7 @@ pub(crate) fn health(host: &Host, now: UtcTime) -> Vec<Sample> {
 }
 
 pub(crate) fn host_details(host: &Host, now: UtcTime) -> Sample {
-    let addresses = NETWORKS.map(|network| format!("{}/24", network.address(host.number)));
+    let addresses = NETWORKS.map(|network| format!("{}/16", network.address(host.number)));
     let mut sample = Sample::of_host(meters::HOST, 1, &host.name, now);
     sample.metadata.extend(metadata([
         ("boot_id", boot_id(&host.name)),
@@ -54,7 +58,7 @@ pub(crate) fn host_details(host: &Host, now: UtcTime) -> Sample {
 /// A complete poll of a host's guests.
 pub(crate) fn guest_list(cloud: &Cloud, host: &Host, now: UtcTime) -> Vec<Sample> {
     let guests = cloud.instances_on(host);
-    let mut samples: Vec<Sample> = guests.map(|guest| running(guest, host, now)).collect();
+    let mut samples: Vec<Sample> = guests.map(|guest| state(guest, host, now)).collect();
     let count = i64::try_from(samples.len()).unwrap();
     let mut round = Sample::of_host(meters::INSTANCE_ROUND, count, &host.name, now);
     round.metadata.extend(metadata([
@@ -67,7 +71,7 @@ pub(crate) fn guest_list(cloud: &Cloud, host: &Host, now: UtcTime) -> Vec<Sample
 
 /// The report of libvirt's event that a guest has started.
 pub(crate) fn started(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
-    let mut sample = running(guest, host, now);
+    let mut sample = state(guest, host, now);
     let event = metadata([("event", "started".into()), ("detail", "booted".into())]);
     sample.metadata.extend(event);
     sample
@@ -86,7 +90,7 @@ pub(crate) fn probes(cloud: &Cloud, now: UtcTime) -> Vec<Sample> {
         let meter = meters::HOST_CONNECTIVITY;
         samples.push(Sample::of_host(meter, answers, name, now));
         for network in NETWORKS {
-            let subnet = format!("{}/24", network.address(0));
+            let subnet = format!("{}/16", network.address(0));
             let resource = format!("{name}/{subnet}");
             let about = metadata([
                 ("node", name.into()),
@@ -110,7 +114,7 @@ fn heartbeat(name: &str, now: UtcTime) -> Sample {
     sample
 }
 
-fn running(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
+fn state(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
     let monitors = monitors().map(|monitor| monitor.to_string()).join(",");
     let mut about = metadata([
         ("node", host.name.as_str().into()),
@@ -128,8 +132,13 @@ fn running(guest: &Instance, host: &Host, now: UtcTime) -> Sample {
             ("volumes", Value::Int(1)),
         ]));
     }
+    let mut code = RUNNING;
+    if guest.vm_state == "stopped" {
+        code = SHUT_OFF;
+        about.insert("reason".to_owned(), "shutdown".into());
+    }
     let id = guest.id.as_str();
-    Sample::new(meters::INSTANCE_STATE, Volume::Int(1), id, now, about)
+    Sample::new(meters::INSTANCE_STATE, Volume::Int(code), id, now, about)
 }
 
 fn boot_id(name: &str) -> Value {
