@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::truth;
 use crate::world::cloud::Cloud;
 use crate::world::faults::CloudFault;
 use crate::world::nova::Instance;
@@ -86,9 +87,11 @@ impl Notice {
 fn runs_with_its_storage(cloud: &Cloud, instance: &Instance) -> bool {
     let runs_on = |host: &str| {
         let machine = &cloud.machines[host];
-        let is_cut_off = instance.is_on_ceph()
-            && (cloud.faults.has(CloudFault::StorageDown) || cloud.is_blocklisted(host));
-        machine.is_working() && machine.executes(&instance.server.id) && !is_cut_off
+        let is_blocklisted = instance.is_on_ceph() && cloud.is_blocklisted(host);
+        machine.runs_daemons()
+            && machine.executes(&instance.server.id)
+            && truth::has_disks(cloud, machine, instance)
+            && !is_blocklisted
     };
     runs_on(instance.host()) || cloud.machines.keys().any(|host| runs_on(host))
 }
