@@ -9,7 +9,7 @@ use ha_model::UtcTime;
 use crate::turn::Turn;
 use crate::{
     BLOCKED_MAX, Goal, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase,
-    RiskKind, WAIT_MAX, between, name_list,
+    ROUTINE_INTERVAL, RiskKind, WAIT_MAX, between, name_list,
 };
 
 /// Raises one need for each kind of problem among the instances that the incident waits for. While
@@ -129,6 +129,7 @@ fn is_being_retried(instance: &Instance, now: UtcTime) -> bool {
 fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<NeedCode> {
     let time_in_state = between(instance.since, now);
     match instance.state {
+        State::Planned if is_owners_rebuild_being_reset(instance, now) => None,
         State::Planned => need_code_while_planned(instance, time_in_state, is_stalled),
         State::Moving if instance.is_stuck(now) && !is_being_reset(instance, now) => {
             Some(NeedCode::InstanceBlocked)
@@ -152,6 +153,12 @@ fn need_code(instance: &Instance, now: UtcTime, is_stalled: bool) -> Option<Need
 fn is_being_reset(instance: &Instance, now: UtcTime) -> bool {
     let stalled_for = between(instance.last_progress(), now);
     instance.was_reset && !instance.is_repeat && stalled_for < instance.stall_limit() + BLOCKED_MAX
+}
+
+/// Whether the decider has just cleared the task of an owner's rebuild, and is about to request the first evacuation.
+fn is_owners_rebuild_being_reset(instance: &Instance, now: UtcTime) -> bool {
+    let has_time = between(instance.since, now) < instance.stall_limit() + ROUTINE_INTERVAL;
+    instance.was_reset && instance.requested_at.is_none() && has_time
 }
 
 /// Returns the need of an instance whose evacuation has yet to be requested, if it has one.

@@ -163,6 +163,9 @@ fn ask_a_frozen_host(options: &[&str]) {
     let listed = lab.api("GET compute /servers?all_tenants=1", &Json::Null);
     assert!(!listed.to_string().contains(deleted), "{listed}");
     assert_ne!(host_of(&lab, started), "node-1");
+    let mut calls = lab.notifications();
+    calls.retain(|event| event["kind"] == "needs_operator");
+    assert!(calls.is_empty(), "{calls:#?}");
 }
 
 #[test]
