@@ -473,6 +473,9 @@ pub struct Blocklist {
     /// Whether no reading has shown all entries since they were requested, or the latest one has not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
+    /// Whether they were added while the host was off, and no fence has been needed since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_precaution: bool,
     /// Whether an attempt to remove the entries has failed.
     #[serde(default)]
     pub has_removal_failed: bool,

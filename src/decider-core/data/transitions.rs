@@ -66,6 +66,9 @@ impl Incident {
         self.tried_return_at = None;
         self.fenced_by = Some(by.clone());
         self.fence = Some(Fence { at: now, by });
+        if let Some(blocklist) = &mut self.blocklist {
+            blocklist.is_precaution = false;
+        }
     }
 
     /// The host may be running, so nothing more is evacuated on the strength of the last confirmation.

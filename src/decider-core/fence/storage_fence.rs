@@ -256,6 +256,7 @@ fn add_entries(
     let mut blocklist = incident.blocklist.clone().unwrap_or_else(|| Blocklist {
         cluster: level.cluster.clone(),
         boot_id: turn.case.host.boot_id.clone(),
+        is_precaution: incident.fence.is_some() && !incident.is_storage_fenced(),
         ..Blocklist::default()
     });
     blocklist.addresses.extend(clients);

@@ -3,6 +3,8 @@
 //! A storage fence puts a host's addresses on Ceph's blocklist, so that its guests cannot write to their disks while
 //! they are started elsewhere. Removing the entries is safe only once the host has rebooted, and has no libvirt domain
 //! of such a guest left.
+//!
+//! A host that is off can be blocklisted too, as a precaution against its boot. Those entries go with that risk.
 
 use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
@@ -20,6 +22,36 @@ enum Readiness {
     NotYet,
     /// The text tells an operator what to do.
     NeedsOperator(String),
+}
+
+/// Removes a precaution from a host that is still off, and whose boot has no risk. Otherwise Ceph would refuse its
+/// daemons when they start, and the deletes that its nova-compute completes. The power-on does not wait for the answer:
+/// after a failure, [`remove_entries`] does the work.
+pub(crate) fn remove_precaution(turn: &mut Turn<'_>, incident: &Incident) {
+    let (Some(blocklist), Some(host_instances)) = (&incident.blocklist, turn.host_instances())
+    else {
+        return;
+    };
+    let is_off = incident.fence.is_some() && turn.is_fence_recent();
+    // The entries themselves are why such a domain is no risk.
+    let starts_a_guest = host_instances
+        .own_guests()
+        .any(|guest| guest.starts_on_boot);
+    // Without an account, only an operator's word says that the queue is empty.
+    let has_purged = turn.case.verified_broker().is_some();
+    if blocklist.is_precaution
+        && is_off
+        && has_purged
+        && !starts_a_guest
+        && !turn.is_pending(&blocklist.add_action())
+    {
+        send_removal(turn, blocklist);
+    }
+}
+
+fn send_removal(turn: &mut Turn<'_>, blocklist: &Blocklist) {
+    let what = format!("removing {} from the blocklist", blocklist.describe());
+    turn.send_effect_with_retries(blocklist.remove_action(), &what);
 }
 
 /// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. It is called in every
@@ -47,8 +79,7 @@ pub(crate) fn remove_entries(
     let is_adding_entries = turn.is_pending(&blocklist.add_action());
     let is_fence_lifted = incident.fence.is_none();
     if is_fence_lifted && is_safe_to_return && !is_adding_entries {
-        let what = format!("removing {entries} from the blocklist");
-        turn.send_effect_with_retries(blocklist.remove_action(), &what);
+        send_removal(turn, blocklist);
     }
     if blocklist.has_removal_failed {
         return Some(format!(
@@ -69,7 +100,9 @@ fn apply_removal_result(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     if ended.result.is_ok() {
         incident.on_blocklist_removed();
-        turn.journal(EventKind::Device, REMOVAL_NOTE);
+        if turn.case.host.is_alive() {
+            turn.journal(EventKind::Device, REMOVAL_NOTE);
+        }
     } else {
         incident.on_blocklist_removal_failed();
     }

@@ -66,6 +66,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if is_safe_to_return && turn.may_act() {
+        unblocking::remove_precaution(turn, incident);
         wanted::power_on(turn, incident);
     }
     await_return(turn, incident, host_instances, waited, is_safe_to_return);
@@ -115,7 +116,14 @@ fn watch_blocklist(turn: &mut Turn<'_>, incident: &mut Incident) {
                 .own_guests()
                 .any(|guest| incident.has_moved(&guest.instance))
     });
-    if has_old_guests && let Some(blocklist) = &incident.blocklist {
+    if has_old_guests
+        && let Some(blocklist) = &incident.blocklist
+        && turn
+            .memory
+            .attempts
+            .get(&blocklist.remove_action())
+            .is_none()
+    {
         turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(FOLLOWING_INTERVAL));
         storage_fence::fence_again_if_entry_missing(turn, incident);
     }

@@ -619,6 +619,13 @@ impl Auditor {
     fn check_unblocklist(&mut self, cloud: &Cloud, host: &str) {
         let machine = &cloud.machines[host];
         let has_left = |id: &&String| cloud.nova.host_of(id).is_some_and(|home| home != host);
+        // A host that is off needs no entries if nothing would start such a guest once it is on.
+        let would_start =
+            |id: &String| machine.starts_on_boot(id) || cloud.nova.is_queued(host, id);
+        let mut departed = cloud.nova.instances.keys().filter(has_left);
+        if machine.run == Run::Off && !departed.any(would_start) {
+            return;
+        }
         // A stopped domain is a risk too if it starts on boot, or if nova-compute has yet to remove it after an
         // evacuation.
         let is_risky = |id: &&String| {
