@@ -135,6 +135,6 @@ fn within_six_minutes_a_guest_runs_again_or_is_reported_unless_its_owner_wants_i
         assert_eq!(lab.first_answer(mac, off_since), None, "{name}");
         assert_eq!(first_notification(&lab, name, ""), None, "{name}");
     }
-    assert!(status.contains("2 running"), "{status}");
-    assert!(status.contains("4 down"), "{status}");
+    let account = "2 running, 1 stopped by the owner, 1 shut down from inside, 4 down";
+    assert!(status.replace('\n', " ").contains(account), "{status}");
 }

@@ -116,6 +116,12 @@ pub(super) fn wait_until_back(lab: &Lab) {
             Err(service.to_string())
         }
     });
+    // A service that was enabled before its first report keeps this trait until its next periodic task.
+    wait_for("Placement to offer the host", || {
+        let path = "GET placement /resource_providers?required=COMPUTE_STATUS_DISABLED";
+        let disabled = lab.api(path, &Json::Null).to_string();
+        (!disabled.contains(host)).then_some(()).ok_or(disabled)
+    });
 }
 
 /// Like [`wait_until_back`], and checks that every record of node-1's evacuations is closed without a person.
