@@ -1,7 +1,7 @@
 //! Measures what the audit of a large cloud asks of Nova, and whether it delays a failover.
 //!
-//! The decider is new, so it has yet to read the action history of every stopped instance. Meanwhile, hosts with one
-//! guest lose their power: in turn between two audits, and just before the listing of an audit ends.
+//! The decider is new, so it has yet to read the action history of every stopped instance. Meanwhile, hosts with few
+//! guests lose their power: in turn between two audits, and just before the listing of an audit ends.
 
 use std::time::{Duration, Instant};
 
