@@ -17,6 +17,9 @@ const GUESTS_PER_LARGE_HOST: usize = 125;
 const INSTANCES: usize = LARGE_HOSTS * GUESTS_PER_LARGE_HOST;
 const STOPPED_EVERY: usize = 10;
 
+/// How long a page of 1,000 instances takes. A real Nova needs longer.
+const PAGE_LATENCY: Duration = Duration::from_secs(1);
+
 const AUDITS: usize = 2;
 /// The failovers between two audits and during one.
 const SMALL_HOSTS: usize = 2 * AUDITS;
@@ -47,7 +50,7 @@ pub(crate) fn measure() -> bool {
     let names: Vec<String> = small_guests
         .flat_map(|guest| [guest.id.clone(), guest.host.clone()])
         .collect();
-    let region = Region::start(cloud);
+    let region = Region::start(cloud, PAGE_LATENCY);
 
     let mut is_within_limit = true;
     for audit in 0..AUDITS {

@@ -8,6 +8,8 @@ use std::net::Ipv4Addr;
 use ceilometer_ha::standalone::demo::{Cloud, Host, Instance, stable_uuid};
 use ha_model::UtcTime;
 
+use crate::openstack::LONG_AGO;
+
 /// Every this many guests, one has a volume.
 const VOLUME_EVERY: usize = 3;
 const PROJECTS: usize = 7;
@@ -18,9 +20,6 @@ const EVACUATION_SECONDS: f64 = 6.0;
 
 /// Instances have all of Nova's fields, since parsing them is part of the decider's cost.
 const SERVER_FIELDS: &str = include_str!("../../tests/support/server_fields.json");
-
-/// When each instance has last changed.
-pub(crate) const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 
 /// The second octet of each network. All are on loopback, so that no program can reach another machine.
 #[derive(Clone, Copy)]

@@ -16,13 +16,11 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cloud::LONG_AGO;
+/// How long a request takes.
+pub(crate) const LATENCY: Duration = Duration::from_millis(50);
 
-/// How long each request takes.
-const LATENCY: Duration = Duration::from_millis(50);
-
-/// How long a page of the listing of all instances takes. A real Nova needs longer for 1,000 instances.
-const PAGE_LATENCY: Duration = Duration::from_secs(1);
+/// When each instance has last changed.
+pub(crate) const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 
 /// The type and path of each service that this module adds.
 const SERVICES: [(&str, &str); 2] = [("network", "network"), ("volumev3", "volume/v3")];
@@ -54,14 +52,16 @@ pub(crate) struct OpenStack {
 }
 
 impl OpenStack {
-    pub(crate) fn start(cloud: &SharedCloud) -> OpenStack {
+    /// A page of the listing of all instances takes `page_latency`.
+    pub(crate) fn start(cloud: &SharedCloud, page_latency: Duration) -> OpenStack {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
         let binding = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let listener = runtime.block_on(binding).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let calls = Calls::default();
-        let recording = middleware::from_fn_with_state(Arc::clone(&calls), record_and_delay);
+        let recording =
+            middleware::from_fn_with_state((Arc::clone(&calls), page_latency), record_and_delay);
         let routes = Router::new()
             .route("/network/v2.0/ports", get(ports))
             .route(
@@ -100,13 +100,17 @@ impl OpenStack {
     }
 }
 
-async fn record_and_delay(State(calls): State<Calls>, request: Request, next: Next) -> Response {
+async fn record_and_delay(
+    State((calls, page_latency)): State<(Calls, Duration)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let call = Call {
         at: Instant::now(),
         target: request.uri().to_string(),
     };
     let latency = if call.is_page() {
-        PAGE_LATENCY
+        page_latency
     } else {
         LATENCY
     };

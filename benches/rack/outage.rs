@@ -7,6 +7,7 @@ use ha_support::clock;
 
 use crate::cloud::{self, guests_down};
 use crate::costs::Costs;
+use crate::openstack::LATENCY;
 use crate::region::Region;
 use crate::support::wait_within;
 
@@ -42,7 +43,8 @@ pub(crate) struct Outcome {
 impl Outage {
     /// Panics if a guest is not recovered.
     pub(crate) fn run(self) -> Outcome {
-        let region = Region::start(cloud::build(&[self.guests_per_host; HOSTS], clock::utc()));
+        let cloud = cloud::build(&[self.guests_per_host; HOSTS], clock::utc());
+        let region = Region::start(cloud, LATENCY);
         let first_token = region.controller.lease_token();
         let before_idle = region.counters();
         sleep(IDLE_PERIOD);

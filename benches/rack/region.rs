@@ -27,12 +27,12 @@ pub(crate) struct Region {
 
 impl Region {
     /// Starts everything, and waits until the decider has checked all devices and published its coverage report.
-    pub(crate) fn start(cloud: Cloud) -> Region {
+    pub(crate) fn start(cloud: Cloud, page_latency: Duration) -> Region {
         let site = Loopback::new();
         let hosts = cloud.hosts.len();
         let devices = Devices::install(&site.path("devices"), &cloud);
         let cloud = SharedCloud::new(cloud);
-        let openstack = OpenStack::start(&cloud);
+        let openstack = OpenStack::start(&cloud, page_latency);
         let controller = Controller::start(&site, &devices, &openstack.clouds_yaml());
         let agents = Agents::start(&site, &cloud);
         let protected_hosts = format!(

@@ -10,7 +10,7 @@ use ha_support::clock;
 use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
-use crate::openstack::OpenStack;
+use crate::openstack::{LATENCY, OpenStack};
 use crate::past;
 use crate::support::loopback::{Daemon, Loopback, host_keys};
 use crate::support::mariadb::Server;
@@ -100,7 +100,7 @@ impl Region {
         let hosts = Vec::from_iter((1..=self.hosts).map(host_name));
         let mut cloud = Cloud::new(&hosts, rows.iter().map(instance).collect(), clock::utc());
         cloud.instances_per_host_max = 2 * INSTANCES_PER_HOST;
-        let openstack = OpenStack::start(&SharedCloud::new(cloud));
+        let openstack = OpenStack::start(&SharedCloud::new(cloud), LATENCY);
         write_private(&self.site.path("clouds.yaml"), openstack.clouds_yaml());
         self.openstack = Some(openstack);
         self.spawn("compute-ha", "decide");
