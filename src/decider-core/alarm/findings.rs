@@ -229,20 +229,25 @@ impl Evidence<'_> {
     fn trouble_began_at(&self, subject: &Subject<'_>, trouble: Trouble) -> UtcTime {
         let now = self.timer.now;
         let host = subject.home.map(|(_, host)| host);
+        let silent_since = host.and_then(|host| host.silent_since());
+        // An inspection that has waited for the instance's history has not cleared it.
+        let is_traced = self.watched.traced.contains(&subject.server.id);
+        let cleared_at = self.watched.inspected_at.filter(|_| !is_traced);
         let shown_since = match (trouble, host.map(|host| host.storage)) {
             (Trouble::StorageLost, Some(Storage::Lost { since, .. })) => Some(since),
-            (Trouble::HostDown | Trouble::Unwatched, _) => {
-                host.and_then(|host| host.silent_since())
+            // The silence may hide an earlier trouble, for which the host has been watched.
+            (Trouble::Unwatched, _) if self.watched.inspected_at.is_none() => {
+                silent_since.map(|since| since.min(self.watched.since))
             }
+            (Trouble::HostDown | Trouble::Unwatched, _) => silent_since,
+            (Trouble::Gone, _) if silent_since.is_some() => silent_since,
             (Trouble::Crashed | Trouble::Rebooted | Trouble::Paused, _) => {
                 subject.guest.map(|guest| guest.since)
             }
             (Trouble::Gone, _) if subject.server.is_idle_in_error() => subject.server.updated_at,
             _ => None,
         };
-        // It was not down at the previous inspection.
-        let shown_since =
-            shown_since.map(|since| self.watched.inspected_at.map_or(since, |at| at.max(since)));
+        let shown_since = shown_since.map(|since| cleared_at.map_or(since, |at| at.max(since)));
         let estimates = [shown_since, self.watched.troubled_since];
         estimates.into_iter().flatten().fold(now, Ord::min)
     }
