@@ -67,7 +67,8 @@ impl Evidence<'_> {
     }
 
     /// Judges the agent's guests as if Nova had them as active. Only Nova can show that an owner has stopped a guest,
-    /// so a stopped one counts only if Nova has failed to answer, and no owner can have stopped it.
+    /// so a stopped one counts only if Nova has failed to answer. It is down if no owner can have stopped it, and
+    /// otherwise at risk.
     fn findings_without_nova(&self) -> Findings {
         let mut findings = Findings::default();
         let incident = self.state.stored.incidents.get(self.name);
@@ -81,7 +82,10 @@ impl Evidence<'_> {
                 || (nova_answered_at.is_some() && guest.ran_until >= nova_answered_at);
             let is_nova_missing = self.watched.has_nova_failed || !self.facts.decider.has_nova;
             let is_wanted = guest.is_active() || (has_stopped_by_itself && is_nova_missing);
-            if !is_wanted || incident.is_some_and(|incident| incident.has_moved(id)) {
+            let is_unexplained = !is_wanted && self.has_unexplained_stop(guest);
+            if !(is_wanted || is_unexplained)
+                || incident.is_some_and(|incident| incident.has_moved(id))
+            {
                 continue;
             }
             let known = self.watched.down.get(id);
@@ -94,6 +98,9 @@ impl Evidence<'_> {
             };
             self.judge(&self.subject(&server), &mut findings);
             judged.insert(id);
+            if is_unexplained && let Some(down) = findings.down.get_mut(id) {
+                down.trouble = Trouble::Unexplained;
+            }
         }
         // Only Nova can show that the others are back, or that their owners have stopped them.
         for (id, guest) in &self.watched.down {
@@ -102,6 +109,19 @@ impl Evidence<'_> {
             }
         }
         findings
+    }
+
+    /// Whether the guest has stopped recently, and Nova has failed before it could show who has stopped it.
+    fn has_unexplained_stop(&self, guest: &Guest) -> bool {
+        let id = &guest.instance;
+        let known = self.watched.down.get(id);
+        let is_explained = known.is_some_and(|known| known.trouble != Trouble::Unexplained);
+        let owner_stop = self.state.watch.owner_stops.get(id);
+        let is_news = guest.ran_until.is_some_and(|ran_until| {
+            self.timer.is_within(ran_until, CRASH_AGE_MAX)
+                && owner_stop.is_none_or(|at| between(*at, ran_until) > CLOCK_SKEW_MAX)
+        });
+        self.watched.has_nova_failed && is_news && !is_explained
     }
 
     fn subject<'b>(&'b self, server: &'b Server) -> Subject<'b> {
@@ -232,7 +252,11 @@ impl Evidence<'_> {
         let silent_since = host.and_then(|host| host.silent_since());
         // An inspection that has waited for the instance's history has not cleared it.
         let is_traced = self.watched.traced.contains(&subject.server.id);
-        let cleared_at = self.watched.inspected_at.filter(|_| !is_traced);
+        let cleared_at = if is_traced {
+            None
+        } else {
+            self.watched.inspected_at
+        };
         let shown_since = match (trouble, host.map(|host| host.storage)) {
             (Trouble::StorageLost, Some(Storage::Lost { since, .. })) => Some(since),
             // The silence may hide an earlier trouble, for which the host has been watched.

@@ -101,6 +101,7 @@ pub(crate) fn advance(
     hosts: &[(&String, &Host)],
     timer: Timer,
 ) {
+    state.watch.follow_clock(timer.now);
     if timer.is_due(state.watch.listed_at, LISTING_INTERVAL) {
         let requests = &mut state.requests;
         requests.send_for_fleet_unless_pending(Action::ListGuestTrouble, timer.now);

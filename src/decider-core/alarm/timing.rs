@@ -69,7 +69,7 @@ pub(super) fn update(
             let is_attended = is_host_attended
                 || is_newly_dead
                 || guest.has_task
-                || guest.trouble == Trouble::Unwatched
+                || guest.trouble.is_lack_of_evidence()
                 || attention.starting.contains(id);
             if is_attended {
                 guest.attended_at = Some(timer.now);

@@ -14,6 +14,8 @@ pub(crate) struct Watch {
     /// When the latest such listing ended, even if it failed.
     pub(crate) listed_at: Option<UtcTime>,
     pub(crate) hosts: BTreeMap<String, WatchedHost>,
+    /// The time of the previous step, while a host is watched.
+    stepped_at: Option<UtcTime>,
     pub(crate) auditing: Auditing,
     /// The instances whose action history has shown that their owner wants them off, each with the time of Nova's last
     /// change. The history is read again after another change.
@@ -32,6 +34,25 @@ impl Watch {
             since: now,
             ..WatchedHost::default()
         })
+    }
+
+    /// Moves the beginnings of the troubles back with a clock that was set back, so that their alarms are not delayed.
+    /// A guest that has been escalated keeps its time, by which its alarm knows it.
+    pub(crate) fn follow_clock(&mut self, now: UtcTime) {
+        let jump = self.stepped_at.map_or(0.0, |at| at.seconds_since(now));
+        self.stepped_at = (!self.hosts.is_empty()).then_some(now);
+        if jump <= 0.0 {
+            return;
+        }
+        for watched in self.hosts.values_mut() {
+            watched.since = watched.since.before(jump);
+            watched.troubled_since = watched.troubled_since.map(|at| at.before(jump));
+            for guest in watched.down.values_mut() {
+                if guest.escalated_at.is_none() {
+                    guest.since = guest.since.before(jump);
+                }
+            }
+        }
     }
 
     /// Marks a host on which only Nova's records show the trouble.
@@ -140,6 +161,8 @@ pub(crate) enum Trouble {
     ProbesFail,
     /// The guest may still work, but nothing reports on it or on its storage.
     Unwatched,
+    /// It has stopped, and Nova cannot be asked whether its owner wanted that.
+    Unexplained,
     Crashed,
     Paused,
     Hung,
@@ -152,9 +175,13 @@ pub(crate) enum Trouble {
 }
 
 impl Trouble {
-    /// Whether the guest may well be working.
+    /// Whether the guest may well be as its owner wants it.
     pub(crate) fn is_risk(self) -> bool {
-        matches!(self, Trouble::ProbesFail | Trouble::Unwatched)
+        self == Trouble::ProbesFail || self.is_lack_of_evidence()
+    }
+
+    pub(crate) fn is_lack_of_evidence(self) -> bool {
+        matches!(self, Trouble::Unwatched | Trouble::Unexplained)
     }
 
     /// Whether the host's evidence shows it, and no tenant can cause it.
@@ -169,6 +196,9 @@ impl Trouble {
             Trouble::ProbesFail => "its host cannot open new connections to its storage",
             Trouble::Unwatched => {
                 "its host's agent does not report on it or on its storage, so a failure would go unnoticed"
+            }
+            Trouble::Unexplained => {
+                "it has stopped, and Nova does not show whether its owner has stopped it"
             }
             Trouble::Crashed => "it has crashed",
             Trouble::Paused => "it is paused, and its owner has not paused it",
