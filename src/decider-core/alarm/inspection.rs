@@ -259,7 +259,9 @@ fn is_due(watched: &WatchedHost, host: &Host, timer: Timer) -> bool {
         INSPECTION_INTERVAL_MAX
     };
     let interval = (watched_for / 10).clamp(INSPECTION_INTERVAL, longest);
-    let has_begun = has_been_inspected(watched) || watched_for >= INSPECTION_DELAY;
+    // An incident can show that the trouble is older than this leader's watch.
+    let troubled_for = timer.age(watched.troubled_since.unwrap_or(watched.since));
+    let has_begun = has_been_inspected(watched) || troubled_for >= INSPECTION_DELAY;
     has_begun && timer.is_due(watched.inspected_at, interval)
 }
 
