@@ -485,6 +485,11 @@ pub(super) const KINDS: &[Kind] = &[
         "$HOST agent-crashed for 900",
         "+60 $HOST storage-cut for 600",
     ]),
+    Kind::transient("start that the deciders cannot see", PerCloud(2)).script(&[
+        "$GUEST owner-stops",
+        "+30 cloud nova-unreachable for $MINUTES",
+        "+60 $GUEST owner-starts",
+    ]),
     Kind::transient("reset loop", PerCloud(1)).script(&[
         "$HOST resets 90",
         "+110 $HOST resets 90",

@@ -12,8 +12,9 @@ use crate::world::nova::Instance;
 use ha_decider_core::VmState;
 
 /// The outages during which Nova starts no guest for a client.
-const API_OUTAGES: [CloudFault; 4] = [
+const API_OUTAGES: [CloudFault; 5] = [
     CloudFault::NovaDown,
+    CloudFault::NovaUnreachable,
     CloudFault::ConductorDown,
     CloudFault::KeystoneDown,
     CloudFault::NeutronDown,

@@ -276,7 +276,7 @@ impl Cloud {
         if has(CloudFault::NoCredentials) {
             return Some(failure(FailureKind::NotSent, "no OpenStack credentials"));
         }
-        if has(CloudFault::NovaDown) {
+        if has(CloudFault::NovaDown) || has(CloudFault::NovaUnreachable) {
             return Some(failure(FailureKind::NotSent, "Nova: connection refused"));
         }
         let (kind, message) = match action {

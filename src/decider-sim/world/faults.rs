@@ -45,6 +45,8 @@ faults! {
         EvidenceLags = "evidence-lags",
         /// The API refuses connections, and no service report is recorded.
         NovaDown = "nova-down",
+        /// The deciders cannot reach the API; owners can, and Nova works.
+        NovaUnreachable = "nova-unreachable",
         /// The API works, but no service report is recorded.
         ConductorDown = "conductor-down",
         /// Logins fail, and Nova answers an evacuation with 500.

@@ -61,6 +61,12 @@ impl World {
                 for subject in subjects.split(',') {
                     if subject.starts_with("vm") {
                         self.change_instance(subject, &words[1..]);
+                        // What a scenario sets up before the first listing counts as old.
+                        let nova = &mut self.cloud.nova;
+                        let instance = nova.instances.get(subject);
+                        if instance.is_some_and(|instance| instance.last_listed.is_some()) {
+                            nova.date_changes();
+                        }
                     } else {
                         self.change_host(subject, &words[1..]);
                     }
@@ -261,6 +267,10 @@ impl World {
         let nova = &mut self.cloud.nova;
         // A line that was scheduled before the instance's deletion has no effect.
         if nova.deleted.contains(id) {
+            return;
+        }
+        let is_api_call = words[0].starts_with("owner-") || words[0] == "admin-migrates";
+        if is_api_call && self.cloud.faults.has(CloudFault::NovaDown) {
             return;
         }
         if nova.instances.contains_key(id) {
