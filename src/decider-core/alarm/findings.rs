@@ -269,6 +269,11 @@ impl Evidence<'_> {
                 subject.guest.map(|guest| guest.since)
             }
             (Trouble::Gone, _) if subject.server.is_idle_in_error() => subject.server.updated_at,
+            // The task may have begun while no decider ran, or long before the audit that has found it.
+            (Trouble::Gone, _) if subject.server.task_state.is_some() => {
+                let ran_until = subject.guest.and_then(|guest| guest.ran_until);
+                subject.server.updated_at.max(ran_until)
+            }
             _ => None,
         };
         let shown_since = shown_since.map(|since| cleared_at.map_or(since, |at| at.max(since)));

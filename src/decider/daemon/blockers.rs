@@ -102,7 +102,9 @@ pub(super) fn openstack_unavailable(error: &str) -> Blocker {
     Blocker {
         code: Cause::OpenStackUnavailable.to_string(),
         is_of_cloud: true,
-        message: format!("no host is fenced while OpenStack cannot be used: {error}"),
+        message: format!(
+            "no host is fenced, and no owner's start is checked, while OpenStack cannot be used: {error}"
+        ),
         remedy:
             "check Keystone, Nova and the decider's credentials, and reload it if they have changed"
                 .to_owned(),
