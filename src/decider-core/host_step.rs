@@ -123,6 +123,7 @@ pub(super) fn run(
         }),
         fleet: &mut state.stored.fleet,
         is_inherited,
+        last_inherited_incident: state.last_inherited_incident,
         stored_incident: stored_incident.as_ref(),
         other_incidents: &state.stored.incidents,
         outbox: Outbox::new(&mut state.requests, output.listing_interval),

@@ -28,8 +28,8 @@ use crate::host::boots::Reboot;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, Server, Timer,
-    Verdict, VmState, seconds,
+    Entry, Goal, Guest, Incident, Instance, InstanceState as State, Mode, Phase, SHUTDOWN_SLACK,
+    Server, Timer, Verdict, VmState, between, seconds,
 };
 
 /// How long an agent must have seen a guest running before its start counts as successful.
@@ -145,8 +145,29 @@ fn update_goal(
         // The evacuation is still under way, and may start this guest although it should be off.
         Goal::Off if was_move_requested && is_here => entry.note_evacuation(server, now),
         Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
+        Goal::Running if is_here && was_shut_down_inside(turn, server, host_instances) => {
+            entry.set(Goal::Off, now);
+        }
         _ => {}
     }
+}
+
+/// Whether the guest has stopped at its own request, Nova has noticed that, and the host has not followed it down.
+fn was_shut_down_inside(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
+    let host = &turn.case.host;
+    let last_heard_at = host.silent_since().unwrap_or(turn.timer.now);
+    let has_stopped_itself = host_instances.own_guest(&server.id).is_some_and(|guest| {
+        guest.has_stopped_itself && between(guest.since, last_heard_at) > SHUTDOWN_SLACK
+    });
+    has_stopped_itself
+        && server.vm_state == VmState::Stopped
+        && !server.is_starting()
+        && !server.is_stopped_by_decider
+        && host.announcement.is_none()
 }
 
 /// Whether the owner has started an instance that was off.

@@ -73,10 +73,10 @@ pub use self::data::states::*;
 use self::data::timer::{
     POWER_AGE_MAX, RETRY_PAUSE_MAX, Timer, backoff, between, retry_pause, seconds,
 };
-pub use self::data::waits::BOOT_TIME;
 use self::data::waits::{
     BLOCKED_MAX, FOLLOWING_INTERVAL, ROUTINE_INTERVAL, URGENT_INTERVAL, WAIT_MAX,
 };
+pub use self::data::waits::{BOOT_TIME, LIMIT_PERIOD};
 pub use self::incident::next_command::NextCommand;
 pub use self::judge::case::{Case, CephClients, IncidentView, KdumpWait, NovaView};
 pub use self::judge::identity::is_same_uuid;
@@ -98,9 +98,6 @@ pub const CELL_WAIT: Duration = Duration::from_secs(60);
 
 /// How long one [`Action::AwaitKdump`] listens.
 pub const KDUMP_WAIT: Duration = Duration::from_secs(60);
-
-/// The period of [`Policy::power_offs_per_hour`].
-pub const POWER_OFF_PERIOD: Duration = Duration::from_secs(3600);
 
 /// A guest counts as interrupted by a host shutdown if it stopped at most this long before the agent stopped. A
 /// shutdown stops the agent and the guests concurrently, so the agent's last report may already show some guests as

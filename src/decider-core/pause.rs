@@ -1,4 +1,4 @@
-//! Starts and ends the pause, during which the gate `operator` holds back every new fence.
+//! Starts and ends the pause, which holds every power-off and power-on that protects no disk.
 
 use ha_model::UtcTime;
 

@@ -15,6 +15,7 @@ use ha_model::UtcTime;
 
 use super::alarm;
 use super::data::actions::{Action, LevelCheck, Outcome, Request};
+use super::data::cloud::Service;
 use super::data::commands::{Answer, Command, Response};
 use super::data::facts::{Facts, Host};
 use super::data::policy::{Mode, Policy};
@@ -31,6 +32,7 @@ use super::judge::brokers;
 use super::judge::census::Census;
 use super::judge::ceph_witness;
 use super::judge::context::Context;
+use super::memory::host_memory::HostMemory;
 use super::memory::hosts_to_process::HostsToProcess;
 use super::memory::requests::Finished;
 use super::memory::state::State;
@@ -155,7 +157,7 @@ fn apply_evidence_and_replies(
     fleet.outages.expire(policy.domain_grace, timer);
     fleet
         .power_offs
-        .retain(|_, at| !timer.has_passed(*at, crate::POWER_OFF_PERIOD));
+        .retain(|_, at| !timer.has_passed(*at, crate::LIMIT_PERIOD));
     let boot_changes = BootChanges::find(policy, &state.stored, facts, &to_process.hosts);
     boot_changes.store_boot_ids(&mut state.stored, report);
     // While boot IDs remain to be stored, the next step must see the same hosts again.
@@ -234,6 +236,33 @@ fn record_auto_mode_starts(
     }
 }
 
+/// Stores a listing of Nova's services. A leader's first one may show fences that a restored database lacks.
+fn record_services(
+    policy: &Policy,
+    state: &mut State,
+    facts: &Facts,
+    listing: Finished<&BTreeMap<String, Service>>,
+) {
+    if state.services.listing.is_none()
+        && let Ok(services) = listing.result
+    {
+        for (name, service) in services {
+            if service.is_forced_down
+                && service.disabling_incident().is_some()
+                && facts.hosts.contains_key(name)
+            {
+                let memory = state.host_memories.entry(name.clone());
+                let memory = memory.or_insert_with(|| Box::new(HostMemory::new(listing.at)));
+                memory.was_found_forced_down = true;
+            }
+        }
+    }
+    let compute_hosts = facts.hosts.values().filter(|host| host.is_compute);
+    let intervals = compute_hosts.map(|host| policy.report_interval_of(host));
+    let interval = intervals.max().unwrap_or(policy.nova_report_interval);
+    state.services.record(listing, &facts.hosts, interval);
+}
+
 /// Journals a request's failure, and stores its result where the step will look for it.
 fn record_reply(
     policy: &Policy,
@@ -249,9 +278,7 @@ fn record_reply(
     match request.action {
         Action::ListServices => {
             let listing = finished.try_map(Outcome::try_as_services_ref);
-            state
-                .services
-                .record(listing, &facts.hosts, policy.nova_report_interval);
+            record_services(policy, state, facts, listing);
         }
         Action::ListCrashes => {
             let crashes = finished.try_map(Outcome::try_as_crashes_ref).result;

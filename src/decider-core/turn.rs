@@ -101,6 +101,8 @@ pub(super) struct Turn<'a> {
     pub(super) fleet: &'a mut FleetRecord,
     /// Whether a previous leader handled the incident and its last request may still be running.
     pub(super) is_inherited: bool,
+    /// The ID of the newest incident that the database had when this leader began.
+    pub(super) last_inherited_incident: u64,
     pub(super) outbox: Outbox<'a>,
 }
 
@@ -280,6 +282,7 @@ impl Turn<'_> {
             incident.residents = self.host_instances().map(list_residents);
         }
         let at = self.timer.now;
+        incident.power_on_at = None;
         incident.closed = Some(Closure {
             at,
             ending,

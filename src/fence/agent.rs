@@ -62,17 +62,17 @@ pub(super) async fn status(
     Ok(outlets)
 }
 
-/// Powers each outlet on or off, and continues even if an outlet fails. The agent also reports success for an outlet
-/// that is already in the requested state.
+/// Powers each outlet on or off, and continues even if an outlet fails. Returns whether each was in that state already,
+/// which the agents' common library prints.
 pub(super) async fn switch(
     device: &Device,
     power: Power,
     deadline: Deadline,
-) -> Vec<Result<(), Failure>> {
+) -> Vec<Result<bool, Failure>> {
     let mut results = Vec::new();
     for call in calls_per_outlet(device, power.as_str()) {
         let result = match run(call, deadline).await {
-            Ok(output) if output.code == Some(0) => Ok(()),
+            Ok(output) if output.code == Some(0) => Ok(output.stdout.contains("Success: Already")),
             Ok(output) => Err(unexpected_output(call, &output)),
             Err(failure) => Err(failure),
         };

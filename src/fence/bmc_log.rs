@@ -1,4 +1,4 @@
-//! Reads a BMC's System Event Log (SEL) over IPMI, or its host's boot progress over Redfish.
+//! Reads a BMC's System Event Log (SEL) and last power event over IPMI, or its host's boot progress over Redfish.
 
 use ha_decider_core::{BmcLog, LogEntry};
 
@@ -17,6 +17,10 @@ const STATE_CHARS_MAX: usize = 64;
 const NETFN_STORAGE: u8 = 0x0a;
 const GET_SEL_ENTRY: u8 = 0x43;
 const GET_SEL_TIME: u8 = 0x48;
+
+/// The network function and command of Get Chassis Status, and the bit "AC failed" of its second byte.
+const GET_CHASSIS_STATUS: [u8; 2] = [0x00, 0x01];
+const AC_FAILED: u8 = 0x01;
 
 /// Reads the log of a fence level that consists of one BMC. An IPMI log is read from the record ID `first_id` on.
 pub(super) async fn read(
@@ -43,7 +47,8 @@ async fn read_boot_progress(device: &Device, deadline: Deadline) -> Result<BmcLo
     Ok(BmcLog::BootProgress(truncated))
 }
 
-/// Reads up to [`ENTRIES_MAX`] entries, starting at the record ID `first_id`, and then the log's clock.
+/// Reads up to [`ENTRIES_MAX`] entries, starting at the record ID `first_id`, and then the chassis status and the
+/// log's clock.
 async fn read_ipmi_events(
     device: &Device,
     first_id: u16,
@@ -64,10 +69,16 @@ async fn read_ipmi_events(
         }
         id = next_id;
     }
+    let status = ipmi::raw(device, &GET_CHASSIS_STATUS, deadline).await?;
+    let has_ac_failed = status.get(1).is_some_and(|event| event & AC_FAILED != 0);
     // The clock is read last, so that no entry is newer than it.
     let response = ipmi::raw(device, &[NETFN_STORAGE, GET_SEL_TIME], deadline).await?;
     let clock = u32::from_le_bytes(response.try_into().map_err(|_| malformed_log())?);
-    Ok(BmcLog::Events { clock, entries })
+    Ok(BmcLog::Events {
+        clock,
+        entries,
+        has_ac_failed,
+    })
 }
 
 /// Returns the entry with this record ID, and the record ID of the next entry.

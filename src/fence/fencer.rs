@@ -118,15 +118,19 @@ impl Fencer {
     }
 
     /// Powers off all devices of a fence level concurrently. A failure of one device does not stop the other devices.
-    pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
-        self.switch(self.level_for_fencing(host, level)?, Power::Off)
-            .await
+    /// Returns the level's state before: off if all its devices were.
+    pub async fn power_off(&self, host: &str, level: &str) -> Result<Power, Failure> {
+        let level = self.level_for_fencing(host, level)?;
+        let was_off = self.switch(level, Power::Off).await?;
+        Ok(if was_off { Power::Off } else { Power::On })
     }
 
     /// Powers on all devices of a fence level concurrently.
     pub async fn power_on(&self, host: &str, level: &str) -> Result<(), Failure> {
         // Accept even a level that cannot cut the power, because an earlier release may have switched it off.
-        self.switch(self.level(host, level)?, Power::On).await
+        self.switch(self.level(host, level)?, Power::On)
+            .await
+            .map(drop)
     }
 
     /// Reads the power state and system UUID of all fence levels concurrently. A level that fails or hangs does not
@@ -225,11 +229,13 @@ impl Fencer {
             .map_err(not_sent)
     }
 
-    async fn switch(&self, level: &Level, power: Power) -> Result<(), Failure> {
+    /// Returns whether every device was in that state already.
+    async fn switch(&self, level: &Level, power: Power) -> Result<bool, Failure> {
         let deadline = Deadline::after(self.timeout);
         let devices = level.devices.iter();
         let results = join_all(devices.map(|device| agent::switch(device, power, deadline))).await;
-        combine_results(results.into_iter().flatten().collect()).map(drop)
+        let outlets = combine_results(results.into_iter().flatten().collect())?;
+        Ok(outlets.into_iter().all(|was_already| was_already))
     }
 
     /// Checks a Ceph level. It has no power state, so it is reported as on if its cluster passes the check.

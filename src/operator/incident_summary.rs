@@ -134,13 +134,46 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         Some(closure) => closed_situation_key(incident, closure.ending),
         None => open_situation_key(incident, total, moved),
     };
-    tr!(
+    let progress = tr!(
         language,
         key,
         count = recovered,
         moved = moved,
         total = total
-    )
+    );
+    if incident.phase == Phase::Evacuated && incident.closed.is_none() {
+        describe_return(language, incident, progress)
+    } else {
+        progress
+    }
+}
+
+/// Adds to the progress of an evacuated host when it will be switched on, or what switches it on.
+fn describe_return(language: Language, incident: &Incident, progress: String) -> String {
+    let has_risk = incident.boot_risks.is_some() && !incident.may_boot();
+    let text = if let Some(at) = incident.power_on_at {
+        tr!(
+            language,
+            "situation-switched-on-at",
+            progress = progress,
+            time = at.to_second_text(),
+            host = Operand(&incident.host).to_string()
+        )
+    } else if let Some(command) = incident.return_command() {
+        tr!(
+            language,
+            "situation-stays-off",
+            progress = progress,
+            command = command.line(incident.id, &incident.host)
+        )
+    } else {
+        progress
+    };
+    if has_risk {
+        tr!(language, "situation-must-not-boot", progress = text)
+    } else {
+        text
+    }
 }
 
 /// Returns the key of the message that describes how an incident ended.
@@ -202,6 +235,25 @@ mod tests {
             situation(Language::English, &incident),
             "Powering the host on"
         );
+    }
+
+    #[test]
+    fn an_evacuated_host_has_the_time_of_its_return_or_the_command_for_it() {
+        let mut incident = Incident {
+            id: 7,
+            host: "n1".to_owned(),
+            phase: Phase::Evacuated,
+            ..Incident::default()
+        };
+        let text = situation(Language::English, &incident);
+        assert!(
+            text.ends_with("stays off until `compute-ha recover 7`"),
+            "{text}"
+        );
+        incident.power_on_at = Some(ha_model::UtcTime::from_unix_micros(600_000_000));
+        let text = situation(Language::English, &incident);
+        assert!(text.contains("on at 1970-01-01 00:10:00 UTC"), "{text}");
+        assert!(text.contains("compute-ha maintenance n1"), "{text}");
     }
 
     #[test]

@@ -33,7 +33,9 @@ pub(super) fn replies(bytes: &[u8]) {
     let log = |clock, entries: &[LogEntry]| BmcLog::Events {
         clock,
         entries: entries.to_vec(),
+        has_ac_failed: false,
     };
+    let _ = log(1 << 31, &entries).power_failure_since(&log(0, &[]));
     let _ = log(1 << 31, &entries).crash_since(&log(0, &[]));
     // No entry before the mark is proof of a crash.
     assert_eq!(log(u32::MAX, &entries).crash_since(&log(0, &entries)), None);

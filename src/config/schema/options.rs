@@ -560,8 +560,8 @@ options! {
         domain_grace_period: Duration = "300", range: 1.0..=86_400.0;
         /// Seconds of continuous evidence needed before fencing, after a start, a database outage or a clock jump.
         startup_period: Duration = "30", range: 1.0..=3600.0;
-        /// Nova's report_interval. A dead host's service must miss three reports; too low a value makes live
-        /// services look stale.
+        /// Nova's report_interval on the hosts whose agent cannot read nova.conf. A dead host's service must miss
+        /// three reports; too low a value makes live services look stale.
         nova_report_interval: Duration = "10", range: 1.0..=600.0;
         /// Seconds without a Nova service report until a silent host that answers pings counts as hung.
         hung_after: Duration = "300", range: 1.0..=86_400.0;
@@ -602,7 +602,7 @@ options! {
         parallel_evacuations: u16 = "0", range: 0.0..=100.0;
         /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
         priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
-        /// Seconds until an evacuated host is switched on again, unless a person has switched it off; 0 means never.
+        /// Seconds until an evacuated host is switched on again, if it was fenced or lost its mains; 0 means never.
         /// A host that a guest needs does not wait.
         return_fenced_after: Option<Duration> = "600", range: 0.0..=2_592_000.0;
         /// Seconds that a recovering host must reach its storage before it is enabled.

@@ -11,8 +11,8 @@ use ha_model::UtcTime;
 use crate::memory::state::State;
 use crate::memory::watch::{DownGuest, Trouble, Watch};
 use crate::{
-    EventKind, Excuse, Facts, Goal, Host, Incident, Mode, Phase, Policy, Report, Timer, Verdict,
-    WAIT_MAX, between, seconds,
+    EventKind, Excuse, Facts, Goal, Host, Incident, LIMIT_PERIOD, Mode, Phase, Policy, Report,
+    Timer, Verdict, WAIT_MAX, between, seconds,
 };
 
 /// How long a guest is down before its alarm opens. An agent lists its guests every 30 s, and the decider looks for
@@ -26,10 +26,9 @@ const GATHER_SLACK: Duration = seconds(20);
 /// The long grace period lasts for `WAIT_MAX` too. The failover that follows it gets this much longer.
 const FENCE_SLACK: Duration = seconds(40);
 
-/// After this many alarms within [`NOISE_PERIOD`], a project's guests wait for [`WAIT_MAX`] or for another alarm. A
+/// After this many alarms within [`LIMIT_PERIOD`], a project's guests wait for [`WAIT_MAX`] or for another alarm. A
 /// tenant whose guests keep failing then causes one notification in about four minutes.
 const PROJECT_ALARMS_MAX: usize = 3;
-const NOISE_PERIOD: Duration = seconds(3600);
 
 /// Notes for each guest that is down whether something is at work on it, and whether an operator has been called.
 pub(super) fn update(
@@ -94,7 +93,7 @@ fn note_calls(state: &mut State, timer: Timer, report: &Report) {
         .called_at
         .retain(|name, _| incidents.contains_key(name));
     watch.project_alarms.retain(|_, times| {
-        times.retain(|at| timer.is_within(*at, NOISE_PERIOD));
+        times.retain(|at| timer.is_within(*at, LIMIT_PERIOD));
         !times.is_empty()
     });
 }

@@ -124,7 +124,7 @@ pub enum Action {
     MeasureRoom,
     /// Reads these instances' ports and volumes from Neutron and Cinder: [`Outcome::Connections`].
     ReadConnections { queries: Vec<ConnectionQuery> },
-    /// Powers off every device of a fence level.
+    /// Powers off every device of a fence level. [`Outcome::Power`] is its state before: off if all were.
     PowerOff { level: String },
     /// Powers on every device of a fence level.
     PowerOn { level: String },

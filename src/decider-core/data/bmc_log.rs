@@ -1,5 +1,6 @@
-//! Finds crashes of a host in the records of its BMC, the management controller that keeps running when the host stops.
-//! A recorded crash proves that the host's guests are gone, so they can be recovered sooner.
+//! Finds crashes and power failures of a host in the records of its BMC, the management controller that keeps running
+//! when the host stops. A recorded crash proves that the host's guests are gone, so they can be recovered sooner. A
+//! power failure shows that no person has switched the host off.
 //!
 //! While the host is healthy, an hourly check stores the end of the BMC's event log as a [`LogMark`]. When the host
 //! falls silent, the log is read again, and [`BmcLog::crash_since`] looks for a crash after that mark.
@@ -29,6 +30,9 @@ const BOOTED_STATES: [&str; 3] = [
     "OSRunning",
 ];
 
+/// The source of the entries that the BMC itself has written.
+const SOURCE_BMC: u8 = 0x20;
+
 /// One record of an IPMI system event log (IPMI 2.0, table 32-1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEntry(pub [u8; 16]);
@@ -38,7 +42,13 @@ pub struct LogEntry(pub [u8; 16]);
 #[serde(rename_all = "snake_case")]
 pub enum BmcLog {
     /// Consecutive entries of an IPMI event log, oldest first, and the log's clock in seconds.
-    Events { clock: u32, entries: Vec<LogEntry> },
+    Events {
+        clock: u32,
+        entries: Vec<LogEntry>,
+        /// Whether the chassis status gives "AC failed" as the last power event. Some BMCs never clear that.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_ac_failed: bool,
+    },
     /// Redfish's `BootProgress.LastState`.
     BootProgress(String),
 }
@@ -94,26 +104,30 @@ impl LogEntry {
         u32::from_le_bytes([self.0[3], self.0[4], self.0[5], self.0[6]])
     }
 
+    /// Returns the entry's source, sensor type and event, if it says that a condition of that sensor has begun. IPMI
+    /// calls the event an offset (table 42-3).
+    fn assertion(self) -> Option<(u8, u8, u8)> {
+        const SYSTEM_EVENT: u8 = 0x02;
+        const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
+
+        let record_type = self.0[2];
+        let event_type = self.0[12];
+        (record_type == SYSTEM_EVENT && event_type == SENSOR_SPECIFIC_ASSERTION).then_some((
+            self.0[7],
+            self.0[10],
+            self.0[13] & 0x0f,
+        ))
+    }
+
     /// Classifies the entry. It counts only if its source is the host's own kernel, firmware or BMC: an enclosure's
     /// controller and a remote console can log the same events.
     fn crash(self) -> Option<CrashKind> {
-        const SYSTEM_EVENT: u8 = 0x02;
-        const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
-        const SOURCE_BMC: u8 = 0x20;
         const SOURCE_LINUX: u8 = 0x41;
         const OS_STOP_SENSOR: u8 = 0x20;
         const WATCHDOG_SENSOR: u8 = 0x23;
         const BOOT_SENSOR: u8 = 0x1d;
 
-        let record_type = self.0[2];
-        let source = self.0[7];
-        let sensor_type = self.0[10];
-        let event_type = self.0[12];
-        // IPMI calls this the event offset. It tells which of the sensor's events has occurred (table 42-3).
-        let event = self.0[13] & 0x0f;
-        if record_type != SYSTEM_EVENT || event_type != SENSOR_SPECIFIC_ASSERTION {
-            return None;
-        }
+        let (source, sensor_type, event) = self.assertion()?;
         let is_from_kernel = source == SOURCE_LINUX;
         let is_from_bmc = source == SOURCE_BMC;
         // In IPMI, an odd source is a software ID, and those below 0x20 belong to the BIOS.
@@ -128,49 +142,72 @@ impl LogEntry {
             _ => None,
         }
     }
+
+    /// Whether the whole power unit has lost its input. The same event of a power supply does not count, because the
+    /// host may have another.
+    fn is_power_failure(self) -> bool {
+        const POWER_UNIT_SENSOR: u8 = 0x09;
+        const INPUT_LOST: u8 = 4;
+
+        self.assertion() == Some((SOURCE_BMC, POWER_UNIT_SENSOR, INPUT_LOST))
+    }
 }
 
 impl BmcLog {
     /// Returns the newest crash that this reading shows after `mark`, and its age by the BMC's clock.
     pub fn crash_since(&self, mark: &BmcLog) -> Option<(CrashKind, Duration)> {
-        match (mark, self) {
-            (BmcLog::BootProgress(marked_state), BmcLog::BootProgress(current_state)) => {
-                // A host that had booted and is now back in its firmware has been reset.
-                let is_reset = BOOTED_STATES.contains(&marked_state.as_str())
-                    && FIRMWARE_STATES.contains(&current_state.as_str());
-                is_reset.then_some((CrashKind::Reset, Duration::ZERO))
-            }
-            (
-                BmcLog::Events {
-                    clock: marked_clock,
-                    entries: marked_entries,
-                },
-                BmcLog::Events { clock, entries },
-            ) => {
-                // An entry's age is measured by the BMC's clock. If that clock has not advanced since the mark, an old
-                // entry would look new, so the log is not used.
-                if clock <= marked_clock {
-                    return None;
-                }
-                // The reading must begin with the marked entries. If it does not, the log was cleared or has wrapped
-                // around, and it is unknown which entries are new.
-                let newer = entries.strip_prefix(marked_entries.as_slice())?;
-                newest_crash(newer, *clock)
-            }
-            // An event log and a boot progress cannot be compared.
-            _ => None,
+        if let (BmcLog::BootProgress(marked_state), BmcLog::BootProgress(state)) = (mark, self) {
+            // A host that had booted and is now back in its firmware has been reset.
+            let is_reset = BOOTED_STATES.contains(&marked_state.as_str())
+                && FIRMWARE_STATES.contains(&state.as_str());
+            return is_reset.then_some((CrashKind::Reset, Duration::ZERO));
         }
+        self.newest_since(mark, LogEntry::crash)
     }
-}
 
-/// Returns the last crash among these entries, and its age when the log's clock shows `clock`.
-fn newest_crash(entries: &[LogEntry], clock: u32) -> Option<(CrashKind, Duration)> {
-    for entry in entries.iter().rev() {
-        if let Some(kind) = entry.crash() {
-            // An entry that is dated after `clock` has no known age, and so proves nothing.
-            let age_seconds = clock.checked_sub(entry.timestamp())?;
-            return Some((kind, seconds(age_seconds.into())));
+    /// Returns the age of the newest power failure that this reading's entries show after `mark`.
+    pub fn power_failure_since(&self, mark: &BmcLog) -> Option<Duration> {
+        let newest = self.newest_since(mark, |entry| entry.is_power_failure().then_some(()));
+        newest.map(|((), age)| age)
+    }
+
+    pub fn has_ac_failed(&self) -> bool {
+        matches!(
+            self,
+            BmcLog::Events {
+                has_ac_failed: true,
+                ..
+            }
+        )
+    }
+
+    /// Returns what `classify` makes of the newest entry after `mark` that it accepts, and that entry's age.
+    fn newest_since<T>(
+        &self,
+        mark: &BmcLog,
+        classify: impl Fn(LogEntry) -> Option<T>,
+    ) -> Option<(T, Duration)> {
+        let (marked_clock, marked_entries) = mark.events()?;
+        let (clock, entries) = self.events()?;
+        // An entry's age is measured by the BMC's clock. If that clock has not advanced since the mark, an old entry
+        // would look new, so the log is not used.
+        if clock <= marked_clock {
+            return None;
+        }
+        // The reading must begin with the marked entries. If it does not, the log was cleared or has wrapped around,
+        // and it is unknown which entries are new.
+        let mut newest_first = entries.strip_prefix(marked_entries)?.iter().rev();
+        let (kind, entry) = newest_first.find_map(|entry| Some((classify(*entry)?, entry)))?;
+        // An entry that is dated after `clock` has no known age, and so proves nothing.
+        let age_seconds = clock.checked_sub(entry.timestamp())?;
+        Some((kind, seconds(age_seconds.into())))
+    }
+
+    /// Returns the clock and the entries of an event log.
+    fn events(&self) -> Option<(u32, &[LogEntry])> {
+        match self {
+            BmcLog::Events { clock, entries, .. } => Some((*clock, entries)),
+            BmcLog::BootProgress(_) => None,
         }
     }
-    None
 }

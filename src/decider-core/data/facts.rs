@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,11 +42,11 @@ pub struct Decider {
     pub is_stopped: bool,
     /// Whether OpenStack credentials are configured.
     pub has_nova: bool,
-    /// The hosts that this process has listed in [`Report::powered_off`] within the last [`POWER_OFF_PERIOD`]. The
+    /// The hosts that this process has listed in [`Report::powered_off`] within the last [`LIMIT_PERIOD`]. The
     /// database is not consulted.
     ///
     /// [`Report::powered_off`]: crate::Report::powered_off
-    /// [`POWER_OFF_PERIOD`]: crate::POWER_OFF_PERIOD
+    /// [`LIMIT_PERIOD`]: crate::LIMIT_PERIOD
     #[serde(default)]
     pub powered_off: BTreeSet<String>,
     /// The same for [`Report::fenced_copies`](crate::Report::fenced_copies).
@@ -126,6 +127,9 @@ pub struct Host {
     pub nfs_mounts: Vec<NfsMount>,
     #[serde(default)]
     pub safeguards: Safeguards,
+    /// Nova's `report_interval`, if the agent has read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nova_report_interval: Option<Duration>,
     /// Whether its agent has no key of its own, so that any other node can forge its readings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_shared_secret: bool,

@@ -122,6 +122,12 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// How often the host's nova-compute reports.
+    pub(crate) fn report_interval_of(&self, host: &Host) -> Duration {
+        host.nova_report_interval
+            .unwrap_or(self.nova_report_interval)
+    }
+
     /// The mode of one cluster.
     pub fn mode_of(&self, cluster: &str) -> Mode {
         *self.cluster_modes.get(cluster).unwrap_or(&self.mode)

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use ha_model::UtcTime;
 use serde::{Deserialize, Serialize};
@@ -16,11 +15,9 @@ use super::boot_risk::{BootRisk, RiskKind};
 use super::causes::Cause;
 use super::cloud::{Crash, Guest};
 use super::queue::Departure;
-use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, Phase, Verdict};
-use super::timer::{Timer, seconds};
-
-/// The period of the rate limit on restarts of a crashed guest.
-const RESTART_PERIOD: Duration = seconds(3600);
+use super::states::{Ending, Goal, Hold, InstanceState, NeedCode, OffCause, Phase, Verdict};
+use super::timer::Timer;
+use super::waits::LIMIT_PERIOD;
 
 /// The number of quick retries of a refused, unsent or failed request. An operator is notified after them.
 pub(crate) const RETRIES_MAX: u32 = 3;
@@ -105,7 +102,7 @@ pub struct FleetRecord {
     pub excuses: BTreeMap<String, StoredExcuse>,
 }
 
-/// An operator's order to begin no fence for a while.
+/// An operator's order to switch no host off or on for a while.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pause {
     pub by: String,
@@ -222,7 +219,7 @@ impl HostRecord {
         self.crashes
             .iter()
             .filter(|past| past.instance == instance && past.is_restarted)
-            .filter(|restart| timer.is_within(restart.at, RESTART_PERIOD))
+            .filter(|restart| timer.is_within(restart.at, LIMIT_PERIOD))
             .count()
     }
 
@@ -246,10 +243,10 @@ impl HostRecord {
         self.add_past_crash(restart, timer);
     }
 
-    /// Adds a record, and drops those older than `RESTART_PERIOD`.
+    /// Adds a record, and drops those older than `LIMIT_PERIOD`.
     fn add_past_crash(&mut self, crash: PastCrash, timer: Timer) {
         self.crashes
-            .retain(|past| timer.is_within(past.at, RESTART_PERIOD));
+            .retain(|past| timer.is_within(past.at, LIMIT_PERIOD));
         self.crashes.push(crash);
     }
 }
@@ -396,6 +393,26 @@ pub struct Incident {
     /// When the host was found off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_off_at: Option<UtcTime>,
+    /// Why the host is off; None while it has power, or nothing is known.
+    ///
+    /// It is stored even then, since only the records of earlier releases may lack it.
+    #[serde(default)]
+    pub off_cause: Option<OffCause>,
+    /// When the host last got power back after it had been off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub powered_at: Option<UtcTime>,
+    /// When the evacuated host will be switched on; None if it stays off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub power_on_at: Option<UtcTime>,
+    /// How often the host has been switched on by something else while it was fenced.
+    #[serde(default)]
+    pub unrequested_boots: u32,
+    /// The earliest power-off after which the host has not responded, although it may have had power.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_at: Option<UtcTime>,
+    /// Whether someone else had disabled the Nova service before the failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_disabled_before: bool,
     /// The host's boot ID at its latest fence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fenced_boot_id: Option<String>,
@@ -565,7 +582,7 @@ impl Incident {
     }
 
     /// Whether a survey has shown that the fenced host may boot.
-    pub(crate) fn may_boot(&self) -> bool {
+    pub fn may_boot(&self) -> bool {
         self.boot_risks.as_ref().is_some_and(Vec::is_empty)
     }
 

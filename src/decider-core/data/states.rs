@@ -62,6 +62,18 @@ codes! {
         LostRequest = "lost_request",
     }
 
+    /// Why a host is off. The decider switches it on only after the first two.
+    OffCause {
+        /// The decider has switched it off.
+        Fence = "fence",
+        /// Its BMC has reported a power failure, or has been without power too.
+        LostMains = "lost_mains",
+        /// It was found off, and its BMC's log has yet to be read.
+        Unchecked = "unchecked",
+        /// A person, heat or a defect has switched it off.
+        Unexplained = "unexplained",
+    }
+
     /// The phase of an incident.
     #[derive(Default)]
     Phase {
@@ -146,6 +158,7 @@ codes! {
         NotFenced = "not_fenced",
         DrainStalled = "drain_stalled",
         QueuedRequest = "queued_request",
+        UnrequestedBoot = "unrequested_boot",
     }
 }
 

@@ -10,10 +10,12 @@ use ha_model::UtcTime;
 use super::boot_risk::{BootRisk, RiskKind};
 use super::queue::Queued;
 use super::records::{Blocklist, Fence, FencedBy, Incident};
+use super::states::OffCause;
 
 /// The host's power.
 impl Incident {
     pub(crate) fn on_power_off_sent(&mut self, level: String) {
+        self.off_cause.get_or_insert(OffCause::Fence);
         if !self.levels_off.contains(&level) {
             self.levels_off.push(level);
         }
@@ -25,6 +27,21 @@ impl Incident {
 
     pub(crate) fn on_found_on(&mut self) {
         self.found_off_at = None;
+    }
+
+    pub(crate) fn set_off_cause(&mut self, cause: Option<OffCause>) {
+        self.off_cause = cause;
+    }
+
+    /// The host has power, so the cause of its last power-off no longer counts.
+    pub(crate) fn on_powered(&mut self, now: UtcTime) {
+        if self.off_cause.take().is_some() {
+            self.powered_at = Some(now);
+        }
+    }
+
+    pub(crate) fn on_host_responds(&mut self) {
+        self.silenced_at = None;
     }
 
     /// Has a level that got no `off` powered on after all others.
@@ -45,8 +62,11 @@ impl Incident {
         }
     }
 
-    pub(crate) fn on_level_powered_on(&mut self, level: &str) {
+    pub(crate) fn on_level_powered_on(&mut self, level: &str, now: UtcTime) {
         self.levels_off.retain(|other| other != level);
+        if self.levels_off.is_empty() {
+            self.on_powered(now);
+        }
     }
 
     /// The host is starting by itself, so its BMC needs no `on`. External levels such as PDU outlets still do, because
@@ -64,6 +84,9 @@ impl Incident {
         self.fenced_at.get_or_insert(now);
         self.fenced_boot_id = boot_id;
         self.tried_return_at = None;
+        if !matches!(by, FencedBy::Storage(_)) {
+            self.silenced_at.get_or_insert(now);
+        }
         self.fenced_by = Some(by.clone());
         self.fence = Some(Fence { at: now, by });
         if let Some(blocklist) = &mut self.blocklist {
@@ -96,6 +119,8 @@ impl Incident {
         self.migration_floor = None;
         self.tried_return_at = None;
         self.returns = 0;
+        self.unrequested_boots = 0;
+        self.silenced_at = None;
         self.open_records = 0;
         self.is_cycling = false;
         self.boot_risks = None;
@@ -106,6 +131,8 @@ impl Incident {
         let times = [
             self.found_off_at.as_mut(),
             self.fenced_at.as_mut(),
+            self.silenced_at.as_mut(),
+            self.powered_at.as_mut(),
             self.fence.as_mut().map(|fence| &mut fence.at),
         ];
         for time in times.into_iter().flatten() {

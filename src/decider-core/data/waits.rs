@@ -1,4 +1,4 @@
-//! Defines the three times after which an operator is asked, and the three paces at which the decider reads.
+//! Defines the three times after which an operator is asked, the period of its limits, and the three paces at which the decider reads.
 
 use std::time::Duration;
 
@@ -12,6 +12,9 @@ pub(crate) const WAIT_MAX: Duration = seconds(5 * 60);
 
 /// How long a host may take to boot. Servers with much memory, or with a firmware update, need over ten minutes.
 pub const BOOT_TIME: Duration = seconds(15 * 60);
+
+/// The period of the hourly limits: on power-offs, and on a guest's restarts, evacuations and alarms.
+pub const LIMIT_PERIOD: Duration = seconds(3600);
 
 /// The interval between reads whose results an effect is waiting for.
 pub(crate) const URGENT_INTERVAL: Duration = seconds(2);

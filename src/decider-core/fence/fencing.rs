@@ -34,7 +34,8 @@ const OFF_READINGS_GAP: Duration = seconds(2);
 /// `off`.
 const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
+/// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent. A
+/// level gets the same time to report on.
 pub(crate) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
 /// A level counts as unresponsive if its host has been silent for this long, and its first reading has not arrived.
@@ -169,6 +170,8 @@ fn send_power_off(turn: &mut Turn<'_>, incident: &mut Incident, off: Action, lev
     if !is_sent {
         return;
     }
+    let is_first = !incident.levels_off.contains(&level);
+    turn.memory.round.on_off_sent(&level, is_first);
     incident.on_power_off_sent(level);
 }
 
@@ -388,6 +391,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     }
     if incident.fenced_at.is_none() {
         record_first_fence(turn, incident, &by);
+        incident.was_disabled_before = turn.case.was_disabled_before_failure();
     }
     // The fence has stopped the guests that were running, or cut them off from their disks, so each needs a start.
     // That includes a guest that has run here again since an earlier fence.

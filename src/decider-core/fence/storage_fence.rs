@@ -24,7 +24,8 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Blocklist, Case, Cause, CephCluster, EventKind, FOLLOWING_INTERVAL, FencedBy, Hold,
-    Incident, NeedCode, POWER_AGE_MAX, Phase, StorageLevel, URGENT_INTERVAL, backoff, seconds,
+    Incident, NeedCode, POWER_AGE_MAX, Phase, RiskKind, StorageLevel, URGENT_INTERVAL, backoff,
+    seconds,
 };
 
 /// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the
@@ -418,6 +419,14 @@ pub(crate) fn decide_power_off(turn: &mut Turn<'_>, incident: &Incident) -> bool
         return is_another_host;
     }
     if !needs_power_off(turn, incident) {
+        return false;
+    }
+    // The blocklist protects every disk but those in a shared directory.
+    let is_directory_at_risk = incident
+        .boot_risk(|kind| kind == RiskKind::LostMount)
+        .is_some();
+    if turn.is_power_off_paused(incident) && !is_directory_at_risk {
+        turn.note_wait(Cause::Paused.summary());
         return false;
     }
     if turn.case.host.responds()

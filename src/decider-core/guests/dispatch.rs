@@ -8,8 +8,6 @@
 //! - A *delay* normally ends by itself, such as a reading that has yet to arrive.
 //! - Each evacuation takes one of a limited number of *slots*.
 
-use std::time::Duration;
-
 use ha_model::Name;
 use ha_model::UtcTime;
 
@@ -22,13 +20,12 @@ use crate::fence::{fencing, storage_fence};
 use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, EventKind, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Phase,
-    Server, Timer, between, seconds,
+    Action, EventKind, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State,
+    LIMIT_PERIOD, Phase, Server, Timer, between,
 };
 
-/// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
+/// An instance needs approval once other incidents have evacuated it this many times within `LIMIT_PERIOD`.
 const REPEATS_MAX: usize = 2;
-const REPEAT_PERIOD: Duration = seconds(3600);
 
 /// Requests the evacuation of the planned instances, in the order of their rank.
 pub(crate) fn request_evacuations(
@@ -309,7 +306,9 @@ fn find_delay(
     let have_nfs_locks_expired = incident
         .fence
         .as_ref()
-        .is_some_and(|fence| timer.observed_for(fence.at) >= turn.case.policy.nfs_lease);
+        // A host that has not finished a boot since an earlier fence cannot have renewed its lease.
+        .map(|fence| incident.silenced_at.unwrap_or(fence.at))
+        .is_some_and(|since| timer.observed_for(since) >= turn.case.policy.nfs_lease);
     let entry = incident.ledger.get(id);
     let should_run = entry.is_some_and(|entry| entry.goal == Goal::Start);
 
@@ -425,15 +424,15 @@ impl FleetRecord {
         now: UtcTime,
     ) -> bool {
         let requests = self.evacuations.get(instance).into_iter().flatten();
-        let recent = requests
-            .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
+        let recent =
+            requests.filter(|(id, at)| Some(**id) != incident && between(**at, now) < LIMIT_PERIOD);
         recent.count() >= REPEATS_MAX
     }
 
-    /// Remembers that `incident` has evacuated the instance, and forgets the evacuations older than `REPEAT_PERIOD`.
+    /// Remembers that `incident` has evacuated the instance, and forgets the evacuations older than `LIMIT_PERIOD`.
     fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
         self.evacuations.retain(|_, requests| {
-            requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
+            requests.retain(|_, at| timer.is_within(*at, LIMIT_PERIOD));
             !requests.is_empty()
         });
         let requests = self.evacuations.entry(instance.to_owned()).or_default();

@@ -17,7 +17,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, FOLLOWING_INTERVAL, FencedBy, Goal, Hold, Incident, Instance,
-    InstanceState as State, Phase, RiskKind, Server, URGENT_INTERVAL, backoff, between, seconds,
+    InstanceState as State, OffCause, Phase, Server, URGENT_INTERVAL, backoff, between, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -29,7 +29,8 @@ const UNCONFIRMED_MAX: Duration = seconds(90);
 const FAST_POLL_PERIOD: Duration = seconds(150);
 
 /// Takes one step of the evacuation: follows Nova's records, sends the next requests, and schedules the next reads.
-pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+/// Returns a summary if the phase `evacuating` is complete.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) -> Option<String> {
     // Bring the incident up to date, and start the guests that have moved.
     apply_answers(turn, incident);
     let host_instances = turn.fresh_host_instances();
@@ -46,7 +47,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             Phase::Evacuating,
             "an instance has yet to move or to run",
         );
-        return;
+        return None;
     }
 
     // Request more evacuations, and see whether all are done. Nova evacuates only a host whose service is down.
@@ -61,9 +62,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             Some(host_instances) => track_completion(turn, incident, host_instances),
             None => false,
         };
-        if is_complete {
-            turn.enter_phase(incident, Phase::Evacuated, &summarize_evacuation(incident));
-            return;
+        // The next phase begins by saying whether the host will be switched on.
+        if is_complete && incident.off_cause != Some(OffCause::Unchecked) {
+            return Some(summarize_evacuation(incident));
         }
         if turn.memory.reads.survey().is_none() {
             turn.note_wait("Nova has not listed the host's instances");
@@ -74,6 +75,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let activity = Activity::of(turn, incident);
     poll_nova(turn, incident, &activity);
     reconfirm_or_repeat_fence(turn, incident, &activity);
+    None
 }
 
 /// Plans an instance again if the incident has it as moved, but Nova has it on the host again. That can happen when the
@@ -167,7 +169,10 @@ fn reconfirm_or_repeat_fence(turn: &mut Turn<'_>, incident: &mut Incident, activ
     turn.poll_power(&level, pace);
     let has_waited_too_long =
         activity.has_instance_to_request && activity.unchanged_for >= UNCONFIRMED_MAX;
-    if has_waited_too_long && is_fence_unreadable(&turn.memory.reads, incident, &level) {
+    if has_waited_too_long
+        && is_fence_unreadable(&turn.memory.reads, incident, &level)
+        && !turn.is_power_off_paused(incident)
+    {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::fence_again(turn, incident, &why);
     }
@@ -394,18 +399,5 @@ fn summarize_evacuation(incident: &Incident) -> String {
             text += &format!(", {} {label}", count(state));
         }
     }
-    text += &incident.unchecked_remark();
-    if incident.drill.is_some() {
-        return text;
-    }
-    let host_state = if incident.is_storage_fenced() {
-        "blocklisted"
-    } else {
-        "off"
-    };
-    let next = match incident.boot_risk(RiskKind::refuses_recover) {
-        Some(risk) => format!("must not boot: {}", risk.message),
-        None => format!("`compute-ha recover {}` returns it", incident.id),
-    };
-    format!("{text}; the host is {host_state}, and {next}")
+    text + &incident.unchecked_remark()
 }

@@ -8,8 +8,8 @@ use ha_model::UtcTime;
 
 use crate::turn::Turn;
 use crate::{
-    BLOCKED_MAX, Goal, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, Phase,
-    ROUTINE_INTERVAL, RiskKind, WAIT_MAX, between, name_list,
+    BLOCKED_MAX, Goal, Hold, Incident, Instance, InstanceState as State, Need, NeedCode, OffCause,
+    Phase, ROUTINE_INTERVAL, RiskKind, WAIT_MAX, between, name_list,
 };
 
 /// Raises one need for each kind of problem among the instances that the incident waits for. While
@@ -191,6 +191,9 @@ fn advice(code: NeedCode, incident: &Incident) -> String {
             };
             format!("not evacuated; {step} (the host may be running, so do not evacuate by hand)")
         }
+        NeedCode::InstancesLeft if incident.off_cause == Some(OffCause::Unexplained) => format!(
+            "not evacuated, and the host stays off, since a person may have switched it off; `compute-ha recover {id}` switches it on"
+        ),
         NeedCode::Approval => format!(
             "may be what makes hosts fail; to evacuate again, run `compute-ha approve {id}`"
         ),

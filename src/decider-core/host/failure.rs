@@ -93,6 +93,19 @@ impl Turn<'_> {
         reported_at.map_or(failed_at, |at| at.min(failed_at))
     }
 
+    /// Whether a pause holds a power-off that protects no disk. An approval during the pause overrides that.
+    pub(crate) fn is_power_off_paused(&self, incident: &Incident) -> bool {
+        self.case.pause.as_ref().is_some_and(|pause| {
+            let is_fence_approved = incident
+                .approval
+                .as_ref()
+                .is_some_and(|approval| approval.at > pause.at);
+            let is_evacuation_approved =
+                incident.any_instance(|instance| instance.is_approved && instance.since > pause.at);
+            !is_fence_approved && !is_evacuation_approved
+        })
+    }
+
     /// Whether this is the decider's own host and another decider can take over.
     pub(crate) fn is_handing_over(&self) -> bool {
         self.case.is_own_host()

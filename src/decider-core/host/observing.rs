@@ -186,7 +186,7 @@ fn poll_service_reports(turn: &mut Turn<'_>, pace: Pace) {
     }
     if !turn.memory.observed.has_no_instances() {
         // Poll at Nova's report interval, because the next service reports may decide the verdict.
-        turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
+        turn.poll_services(Pace::Routine(turn.case.report_interval()));
     }
     if would_show_stale_service(turn) {
         turn.poll_services(Pace::Urgent(Duration::ZERO));

@@ -17,9 +17,12 @@
 
 use std::time::Duration;
 
-use crate::memory::services::disabled_reason;
+use crate::memory::services::{STAYS_OFF, disabled_reason};
 use crate::turn::{Pace, Turn};
-use crate::{Action, BLOCKED_MAX, Guest, Incident, NeedCode, Phase, Storage, between, seconds};
+use crate::{
+    Action, BLOCKED_MAX, Guest, Incident, Instance, NeedCode, OffCause, Phase, Storage, between,
+    seconds,
+};
 
 /// An earlier leader's drain is outdated if its host is enabled and nothing has happened for this long.
 const OUTDATED_AFTER: Duration = seconds(300);
@@ -57,12 +60,13 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     } else {
         end_maintenance(turn)
     };
+    let is_reason_as_wanted = correct_reason(turn, incident);
     let is_service_as_wanted = match service_goal(turn, incident) {
         ServiceGoal::Untouched => true,
         ServiceGoal::Disabled => disable_service(turn, incident),
         ServiceGoal::ForcedDown => force_down(turn, incident),
-        // The service is restored only after the maintenance has ended.
-        ServiceGoal::Restored if !is_maintenance_as_wanted => false,
+        // The service is restored only after the maintenance has ended, and if it names this incident.
+        ServiceGoal::Restored if !is_maintenance_as_wanted || !is_reason_as_wanted => false,
         ServiceGoal::Restored => restore_service(turn, incident),
     };
     is_maintenance_as_wanted && is_service_as_wanted
@@ -198,6 +202,39 @@ fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     false
 }
 
+/// Makes a fenced host's service name this incident instead of one that a restore has lost, and say if the host stays
+/// off. Returns whether it does.
+fn correct_reason(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    let Some(service) = turn.service() else {
+        return true;
+    };
+    let Some(named) = service.disabling_incident() else {
+        return true;
+    };
+    // The evacuations come first.
+    let is_moving =
+        |instance: &Instance| instance.is_in_flight() || instance.is_planned_without_hold();
+    let has_settled = incident.phase == Phase::Evacuated
+        || (incident.phase == Phase::Evacuating
+            && !incident.instances.is_empty()
+            && !incident.any_instance(is_moving));
+    let stays_off = has_settled && incident.off_cause == Some(OffCause::Unexplained);
+    let is_correct = named == incident.id && (!stays_off || service.is_marked_to_stay_off());
+    if is_correct || !incident.has_disabled || !service.is_forced_down {
+        return true;
+    }
+    turn.poll_services(Pace::URGENT);
+    if turn.fresh_service().is_some() {
+        let suffix = if stays_off { STAYS_OFF } else { "" };
+        let action = Action::Disable {
+            service: service.id.clone(),
+            reason: disabled_reason(incident.id) + suffix,
+        };
+        turn.send_effect_with_retries(action, "updating the Nova service's disabled reason");
+    }
+    false
+}
+
 /// Forces the service down, which Nova requires for an evacuation. Returns whether the service is forced down.
 fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
@@ -296,7 +333,8 @@ fn switch_levels_on(turn: &mut Turn<'_>, incident: &mut Incident) {
         // A failed `on` no longer matters once the host runs.
         let is_on = ended.is_some_and(|ended| ended.result.is_ok() || turn.case.host.is_alive());
         if is_on {
-            incident.on_level_powered_on(&level);
+            incident.on_level_powered_on(&level, turn.timer.now);
+            turn.memory.on_switched_on();
             continue;
         }
         let what = format!("powering on through {level}");

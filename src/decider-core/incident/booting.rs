@@ -6,21 +6,17 @@
 //! The host was fenced, and has since been powered on by the decider or has started by itself. Its power is never cut
 //! for guests that cannot leave. A function named `poll_` may request a reading, which arrives in a later step.
 
-use std::time::Duration;
-
 use super::power;
+use crate::fence::fencing::CONFIRM_TIMEOUT;
 use crate::guests::lost::Repeat;
 use crate::guests::placement::Room;
 use crate::guests::{connections, guard, lost, placement};
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
-    Action, BOOT_TIME, FOLLOWING_INTERVAL, Goal, Hold, Incident, Instance, InstanceState, Power,
-    RETRY_PAUSE_MAX, RiskKind, Server, seconds,
+    BOOT_TIME, FOLLOWING_INTERVAL, Goal, Hold, Incident, Instance, InstanceState, OffCause, Power,
+    RiskKind, Server,
 };
-
-/// How long a BMC may still report off after it has accepted `on`.
-const POWER_ON_LAG: Duration = seconds(30);
 
 /// Returns why a booting host must be fenced again, or None if its boot may go on. May send reads, whose results arrive
 /// in a later step.
@@ -56,25 +52,29 @@ pub(crate) fn poll_for_interruption(
     if !may_interrupt_boot(turn, incident) {
         return None;
     }
-    match level_off {
-        Some(level) if guests.movable > 0 => Some(format!("{level} reports power off")),
-        Some(level) => {
-            switch_on_again(turn, incident, level);
-            None
-        }
-        None => reason_to_end_boot(turn, incident, &guests).map(str::to_owned),
-    }
+    level_off.or_else(|| reason_to_end_boot(turn, incident, &guests).map(str::to_owned))
 }
 
-/// Whether the decider may act, has no request for the host in flight, and the host is not down on purpose.
+/// Returns why a host that an operator has returned must be fenced again: it has gone off during its boot.
+pub(super) fn poll_ordered_boot(turn: &mut Turn<'_>, incident: &mut Incident) -> Option<String> {
+    if incident.fence.is_some() || incident.drill.is_some() {
+        return None;
+    }
+    let why = poll_for_power_loss(turn, incident)?;
+    may_interrupt_boot(turn, incident).then_some(why)
+}
+
+/// Whether the decider may act, has no request for the host in flight, and neither a pause nor the host's excuse
+/// holds it back.
 fn may_interrupt_boot(turn: &Turn<'_>, incident: &Incident) -> bool {
     turn.may_act()
         && !turn.outbox.requests().has_pending_effect(&incident.host)
         && turn.case.host.excuse.is_none()
+        && !turn.is_power_off_paused(incident)
 }
 
-/// Polls the first fence level of a silent host, and returns that level if the host is off after its power-on.
-fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<String> {
+/// Polls the first fence level of a silent host, and says so if the host is off after its power-on.
+fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &mut Incident) -> Option<String> {
     if !turn.case.host.is_silent() {
         return None;
     }
@@ -82,18 +82,16 @@ fn poll_for_power_loss(turn: &mut Turn<'_>, incident: &Incident) -> Option<Strin
     turn.poll_power(&level, Pace::Urgent(FOLLOWING_INTERVAL));
     let are_all_levels_switched_on = incident.levels_off.is_empty();
     let switched_on_at = turn.memory.attempts.switched_on_at();
-    let may_bmc_lag = switched_on_at.is_some_and(|at| turn.timer.age(at) < POWER_ON_LAG);
+    let may_bmc_lag = switched_on_at.is_some_and(|at| turn.timer.age(at) < CONFIRM_TIMEOUT);
     let should_have_power = are_all_levels_switched_on && !may_bmc_lag;
-    (should_have_power && turn.fresh_power(&level) == Some(Power::Off)).then_some(level)
-}
-
-/// Has the level's `on` repeated after a pause, unless a person has shut the host down.
-fn switch_on_again(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
-    let switched_on_at = turn.memory.attempts.switched_on_at();
-    if turn.timer.is_due(switched_on_at, RETRY_PAUSE_MAX) && !turn.case.host.is_down_on_purpose() {
-        incident.plan_last_power_on(&level);
-        turn.memory.attempts.forget(&Action::PowerOn { level });
+    if !should_have_power || turn.fresh_power(&level) != Some(Power::Off) {
+        return None;
     }
+    incident.on_found_off(turn.timer.now);
+    if incident.off_cause.is_none() {
+        incident.set_off_cause(Some(OffCause::Unchecked));
+    }
+    Some(format!("{level} reports power off"))
 }
 
 /// Returns why the waiting guests should be evacuated instead, or None to keep waiting.

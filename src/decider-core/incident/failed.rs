@@ -138,7 +138,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if turn.may_act() {
-        begin_fencing(turn, incident);
+        begin_fencing(turn, incident, &assessment);
     }
 }
 
@@ -155,15 +155,20 @@ fn wait_for_grace_period(turn: &mut Turn<'_>, assessment: &Assessment) {
     }
 }
 
-fn begin_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let why = if let Some(duplication) = turn.case.describe_duplicates() {
-        duplication
+fn begin_fencing(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
+    let mut why = if let Some(duplication) = turn.case.describe_duplicates() {
+        duplication.to_owned()
     } else if turn.case.ceph_clients == CephClients::Gone {
-        "its Ceph sessions have ended and all gates are open"
+        "its Ceph sessions have ended and all gates are open".to_owned()
     } else {
-        "the grace period has ended and all gates are open"
+        "the grace period has ended and all gates are open".to_owned()
     };
-    turn.enter_phase(incident, Phase::Fencing, why);
+    for report in &assessment.gates {
+        if turn.memory.journalled.closed_gates().contains(&report.gate) {
+            why += &format!("; {} has opened ({})", report.gate, report.detail);
+        }
+    }
+    turn.enter_phase(incident, Phase::Fencing, &why);
     // A device that has not answered since the host fell silent is tried last, so that it does not delay the others.
     let unresponsive = fencing::unresponsive_level(turn);
     turn.memory.round.set_deferred_level(unresponsive);

@@ -18,7 +18,7 @@ use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Assessment, BLOCKED_MAX, Cause, Guest, Host, Incident, InstanceState, NeedCode, Opener,
-    Phase, ROUTINE_INTERVAL, RiskKind, Service, Verdict,
+    Phase, Power, ROUTINE_INTERVAL, RiskKind, Service, Verdict,
 };
 
 /// What becomes of the fence in this step.
@@ -84,10 +84,19 @@ fn decide_cycle(turn: &mut Turn<'_>, incident: &mut Incident) -> Decision {
         return Decision::Wait;
     };
     if open_records::is_cycle_harmless(turn, host_instances) && incident.levels_off.is_empty() {
-        return Decision::Proceed;
+        return proceed_unless_paused(turn, incident);
     }
     turn.enter_phase(incident, Phase::Recovering, "the power cycle is given up");
     Decision::LeftBooting
+}
+
+/// The decision about a power-off that protects no disk.
+fn proceed_unless_paused(turn: &mut Turn<'_>, incident: &Incident) -> Decision {
+    if turn.is_power_off_paused(incident) {
+        turn.note_wait(Cause::Paused.summary());
+        return Decision::Wait;
+    }
+    Decision::Proceed
 }
 
 /// Decides about a fence that has never been confirmed. Nothing has been evacuated yet, so the verdict, the grace
@@ -190,15 +199,24 @@ fn decide_with_nova(
         }
     }
 
-    // A service that is still forced down shows that nobody has returned the host to service.
-    let has_failed_to_return = incident.tried_return_at.is_some()
-        && service.is_forced_down
-        && !turn.case.host.is_healthy();
-    if has_failed_to_return || may_run_evacuated_guest(incident, host_instances, service) {
+    boot_risks::update(turn, incident);
+    let has_second_writer = incident.boot_risk(RiskKind::is_second_writer).is_some();
+    if service.is_forced_down && has_second_writer {
         return Decision::Proceed;
     }
-    boot_risks::update(turn, incident);
-    if service.is_forced_down && incident.boot_risk(RiskKind::is_second_writer).is_some() {
+    // A service that is still forced down shows that nobody has returned the host to service.
+    let has_failed_to_return = incident.tried_return_at.is_some() && !turn.case.host.is_healthy();
+    let is_off = turn.case.power == Some(Power::Off);
+    let is_in_the_way = has_failed_to_return || is_off || power::is_boot_unwelcome(turn, incident);
+    if service.is_forced_down && is_in_the_way {
+        let endangers_a_disk = !incident.may_boot() || power::runs_old_boot(turn, incident);
+        return if endangers_a_disk {
+            Decision::Proceed
+        } else {
+            proceed_unless_paused(turn, incident)
+        };
+    }
+    if may_run_evacuated_guest(incident, host_instances, service) {
         return Decision::Proceed;
     }
     if service.is_forced_down

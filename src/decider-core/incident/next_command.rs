@@ -127,6 +127,7 @@ impl Incident {
             | NeedCode::NotRunning
             | NeedCode::RecoveryStalled
             | NeedCode::Suspended
+            | NeedCode::UnrequestedBoot
             | NeedCode::NotFenced => None,
         }
     }

@@ -7,7 +7,7 @@
 use crate::fence::fencing;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{FOLLOWING_INTERVAL, Guest, Incident};
+use crate::{Cause, FOLLOWING_INTERVAL, Guest, Incident};
 
 /// Remembers how many records the fenced host's next boot will find.
 pub(super) fn count_before_boot(turn: &Turn<'_>, incident: &mut Incident) {
@@ -36,6 +36,7 @@ pub(super) fn cycle_once_started(turn: &mut Turn<'_>, incident: &mut Incident) {
                 .is_some_and(|survey| survey.sent_at >= report.seen_at)
     });
     match turn.fresh_host_instances() {
+        _ if turn.is_power_off_paused(incident) => turn.note_wait(Cause::Paused.summary()),
         Some(host_instances) if is_surveyed_since_start && turn.may_act() => {
             incident.open_records = host_instances.unclosed_records();
             incident.is_cycling = true;

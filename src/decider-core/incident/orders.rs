@@ -346,7 +346,8 @@ fn recover(
         *incident = updated;
         return Ok(format!("incident {id}: the recovery of {host} continues"));
     }
-    if !incident.is_evacuating() {
+    let is_paused = turn.is_power_on_paused(incident) && incident.drill.is_none();
+    if !incident.is_evacuating() && !is_paused {
         return Err(match incident.phase {
             Phase::Failed | Phase::Fencing => {
                 format!("{host} has not been fenced, so there is nothing to recover")

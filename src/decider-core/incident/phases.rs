@@ -24,8 +24,8 @@
 //! `draining` describes the phases of a drain.
 
 use super::{
-    boot_risks, drill, failed, justification, open_records, power, queued, recovering, releasing,
-    watchdog,
+    boot_risks, drill, failed, justification, lost_fence, off_cause, open_records, power,
+    power_plan, queued, recovering, releasing, watchdog,
 };
 use crate::drain::draining;
 use crate::fence::{fencing, storage_fence};
@@ -52,7 +52,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     // A host that runs a second copy of another host's guest always gets an incident, even if an operator has abandoned
     // its last one, because two copies may write to one disk.
     let runs_second_copy = case.misplaced > 0;
-    if !is_due && !runs_second_copy {
+    if !is_due && !runs_second_copy && !lost_fence::exists(turn, None) {
         return None;
     }
     let verdict = if turn.finding.verdict.is_failure() {
@@ -114,7 +114,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.memory.observed.on_evacuations_surveyed(is_cleaned_up);
     }
     storage_fence::track_entries(turn, incident);
-    power::track_power(turn, incident);
+    lost_fence::adopt(turn, incident);
+    off_cause::track(turn, incident);
     turn.copy_incident_to_case(Some(incident));
     lost_requests::roll_back_detaches(turn, incident);
     run_phases_until_one_waits(turn, incident);
@@ -136,6 +137,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else {
         incident.forget_boot_risks();
     }
+    power_plan::report(turn, incident);
     report_if_unable_to_act(turn, incident);
     watchdog::check(turn, incident);
 }
@@ -202,7 +204,9 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Fenced => read_for_evacuation(turn, incident),
         Phase::Evacuated if incident.drill.is_some() => return_drilled_host(turn, incident),
         Phase::Evacuating | Phase::Evacuated => {
-            evacuating::advance(turn, incident);
+            if let Some(summary) = evacuating::advance(turn, incident) {
+                power_plan::enter_evacuated(turn, incident, &summary);
+            }
             open_records::count_before_boot(turn, incident);
             power::return_if_wanted(turn, incident);
             instance_needs::raise_needs(turn, incident, power::is_expected_back(turn, incident));
@@ -228,6 +232,10 @@ fn return_drilled_host(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// to `recovering`.
 fn watch_fenced_host(turn: &mut Turn<'_>, incident: &mut Incident) {
     if power::is_starting(turn, incident) && !turn.is_powering_off() {
+        // A blocklisted host that runs stays in this phase, so it would be counted in every step.
+        if !incident.is_storage_fenced() {
+            incident.unrequested_boots += 1;
+        }
         let is_left_on = power::try_leave_on(turn, incident);
         if is_left_on {
             return;

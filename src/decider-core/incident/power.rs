@@ -3,8 +3,9 @@
 //! A host must stay off while its boot has a [risk](super::boot_risks). Otherwise:
 //!
 //! - A host that starts by itself is left on ([`try_leave_on`]).
-//! - A host that a person has switched off stays off.
-//! - Any other is powered on when a guest needs it, or after `return_fenced_after` ([`return_if_wanted`]).
+//! - One that the decider has switched off, or that has lost its mains, is powered on when a guest needs it, or after
+//!   `return_fenced_after` ([`return_if_wanted`]), unless a person has taken it over.
+//! - Any other stays off.
 //!
 //! A host that has power moves to the phase `recovering`, where `booting` watches it.
 //!
@@ -13,11 +14,12 @@
 use std::time::Duration;
 
 use super::boot_risks;
+use super::power_plan::reason_to_stay_off;
 use crate::fence::{fencing, queues};
 use crate::guests::connections;
 use crate::turn::Turn;
 use crate::{
-    BLOCKED_MAX, BOOT_TIME, Entry, Goal, Guest, Hold, Incident, Instance, Phase, Power,
+    BLOCKED_MAX, BOOT_TIME, Entry, Goal, Guest, Hold, Incident, Instance, OffCause, Phase, Power,
     ROUTINE_INTERVAL, RiskKind, WAIT_MAX, retry_pause, seconds,
 };
 
@@ -37,25 +39,6 @@ impl Incident {
         self.ledger
             .iter()
             .any(|(id, entry)| entry.goal == Goal::Start && !self.has_moved(id))
-    }
-}
-
-/// Records when the host was found off.
-pub(crate) fn track_power(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // A host is blocklisted when its power levels fail, for example because its BMC has lost power with it. A new
-    // leader has not seen that happen. If the host does not respond, it therefore assumes in its first step that the
-    // host has no power.
-    let is_new_leader = turn.memory.since() == turn.timer.now;
-    if is_new_leader && incident.is_storage_fenced() && !turn.case.host.responds() {
-        turn.memory.observed.assume_unpowered();
-    }
-    match turn.case.power {
-        Some(Power::Off) if incident.phase != Phase::Recovering => {
-            incident.on_found_off(turn.timer.now);
-        }
-        Some(Power::On) => incident.on_found_on(),
-        _ if turn.case.host.is_alive() => incident.on_found_on(),
-        _ => {}
     }
 }
 
@@ -89,13 +72,22 @@ pub(crate) fn try_leave_on(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
     if incident.drill.is_some() || !is_out_of_service {
         return false;
     }
-    if !incident.may_boot() || may_run_copies(turn, incident) {
+    if !incident.may_boot() || may_run_copies(turn, incident) || is_boot_unwelcome(turn, incident) {
         return false;
     }
     incident.leave_on(&turn.case.devices.external);
     let why = "the host is starting, and nothing requires it to be off";
     begin_return(turn, incident, why);
     true
+}
+
+/// Whether something keeps switching the host on, and its boot would again hold up a guest that can leave.
+pub(super) fn is_boot_unwelcome(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let mut waiting = incident.waiting_instances();
+    incident.unrequested_boots > 1
+        && !turn.case.host.is_healthy()
+        && !turn.is_power_off_paused(incident)
+        && waiting.any(|(_, instance)| !instance.is_stranded())
 }
 
 /// Whether the host has not rebooted, runs a guest whose instance has left, or runs a duplicate.
@@ -134,14 +126,15 @@ pub(crate) fn return_if_wanted(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Whether the decider can switch the fenced host on, and no person has switched it off.
+/// Whether the decider can and may switch the fenced host on now.
 fn may_switch_on(turn: &Turn<'_>, incident: &Incident) -> bool {
     // A host that is only blocklisted may still have power, or an `off` may be on its way.
     let is_seen_off = turn.case.power == Some(Power::Off) && !turn.is_powering_off();
     let is_off = !incident.is_storage_fenced() || is_seen_off;
-    let is_left_to_a_person =
-        incident.is_confirmed_by_operator() || turn.case.host.is_down_on_purpose();
-    turn.may_act() && is_off && !is_left_to_a_person
+    turn.may_act()
+        && is_off
+        && turn.case.pause.is_none()
+        && reason_to_stay_off(turn, incident).is_none()
 }
 
 /// Whether the host is booting or is about to be switched on, so that no person has to act for a guest that cannot
@@ -167,7 +160,7 @@ pub(crate) fn is_expected_back(turn: &Turn<'_>, incident: &Incident) -> bool {
         .is_some_and(|at| turn.timer.is_within(at, limit));
     is_first_fence_recent
         && incident.returns == 0
-        && may_switch_on(turn, incident)
+        && (may_switch_on(turn, incident) || incident.off_cause == Some(OffCause::Unchecked))
         && incident.boot_risk(|kind| !kind.usually_ends()).is_none()
 }
 
@@ -191,8 +184,9 @@ fn reason_to_power_on(turn: &Turn<'_>, incident: &Incident) -> Option<&'static s
     {
         return Some(why);
     }
-    let is_due = incident.phase == Phase::Evacuated
-        && turn.timer.observed_for(incident.phase_since) >= turn.case.policy.return_fenced_after?;
+    let delay = turn.case.policy.return_fenced_after?;
+    let is_due =
+        incident.phase == Phase::Evacuated && turn.timer.has_passed(incident.phase_since, delay);
     is_due.then_some("automatic recovery is due")
 }
 

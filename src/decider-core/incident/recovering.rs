@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use super::{boot_risks, booting, open_records, power};
+use super::{boot_risks, booting, open_records, power, power_plan};
 use crate::fence::{fencing, storage_fence, unblocking};
 use crate::guests::{instance_needs, reconciler};
 use crate::host::wanted;
 use crate::ledger;
 use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
-use crate::{BOOT_TIME, FOLLOWING_INTERVAL, Incident, NeedCode, Phase, RiskKind};
+use crate::{BOOT_TIME, Cause, FOLLOWING_INTERVAL, Incident, NeedCode, Phase, RiskKind};
 
 /// Powers the host on and waits for its probation period to pass.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -30,6 +30,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             return;
         }
         instance_needs::raise_needs(turn, incident, power::is_expected_back(turn, incident));
+    } else if let Some(why) = booting::poll_ordered_boot(turn, incident) {
+        incident.returns += 1;
+        fencing::fence_again(turn, incident, &why);
+        return;
     }
     watch_blocklist(turn, incident);
     if incident.phase != Phase::Recovering {
@@ -65,6 +69,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.note_wait("the host's maintenance has not ended");
         return;
     }
+    if turn.is_power_on_paused(incident) {
+        turn.note_wait(Cause::Paused.summary());
+        return;
+    }
     if is_safe_to_return && turn.may_act() {
         unblocking::remove_precaution(turn, incident);
         wanted::power_on(turn, incident);
@@ -92,12 +100,15 @@ fn was_returned_to_service(turn: &Turn<'_>, incident: &Incident) -> bool {
             .is_some_and(|service| !service.is_forced_down && !service.is_disabled_for(incident.id))
 }
 
-/// Ends a return that no operator has ordered, if the host is in maintenance or must be fenced again.
+/// Ends a return that no operator has ordered, if the host must stay off after all, or be fenced again.
 fn watch_unordered_return(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_still_fenced = incident.fence.is_some();
-    if is_still_fenced && turn.case.host.is_down_on_purpose() {
-        let why = "not powering on: the host is in maintenance";
-        turn.enter_phase(incident, Phase::Evacuating, why);
+    if is_still_fenced && let Some(why) = power_plan::reason_to_stay_off(turn, incident) {
+        turn.enter_phase(
+            incident,
+            Phase::Evacuating,
+            &format!("the host stays off {why}"),
+        );
         return;
     }
     if let Some(why) = booting::poll_for_interruption(turn, incident) {
@@ -262,6 +273,20 @@ fn report_what_is_missing(turn: &mut Turn<'_>, incident: &Incident, progress: &P
 }
 
 impl Turn<'_> {
+    /// Whether a pause holds the power-on of a returning host, because no operator has ordered it during that pause.
+    pub(crate) fn is_power_on_paused(&self, incident: &Incident) -> bool {
+        let Some(pause) = &self.case.pause else {
+            return false;
+        };
+        let is_due = incident.fence.is_some() || !incident.levels_off.is_empty();
+        let began_at = match incident.drill {
+            Some(_) => incident.opened_at,
+            None => incident.phase_since,
+        };
+        let is_ordered = !incident.is_returning_by_itself() && began_at >= pause.at;
+        incident.phase == Phase::Recovering && is_due && !is_ordered && !self.case.host.responds()
+    }
+
     /// Whether a maintenance holds up a return that no operator has ordered.
     pub(crate) fn is_return_held_by_maintenance(&self, incident: &Incident) -> bool {
         incident.is_returning_by_itself() && self.case.host.is_in_maintenance()

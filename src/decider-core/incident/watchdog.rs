@@ -73,8 +73,7 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
     let is_moving = incident.any_instance(Instance::is_in_flight);
     let boot_time = BOOT_TIME + turn.case.policy.recovery_probation;
     let is_idle_host = turn.is_idle() && !incident.has_guests_to_start_or_stop();
-    let is_in_harmless_maintenance =
-        turn.is_return_held_by_maintenance(incident) && !incident.has_waiting_guests();
+    let is_held = turn.is_return_held_by_maintenance(incident) || turn.is_power_on_paused(incident);
     match incident.phase {
         // The guests have left, so the host may stay out of service for any length of time.
         Phase::Evacuated | Phase::Drained => None,
@@ -84,8 +83,8 @@ fn stall_limit(turn: &Turn<'_>, incident: &Incident) -> Option<(NeedCode, Durati
         Phase::Failed if is_idle_host => None,
         Phase::Failed | Phase::Fencing => Some((NeedCode::NotFenced, STALLED_AFTER)),
         Phase::Fenced | Phase::Evacuating => Some((NeedCode::InstanceBlocked, STALLED_AFTER)),
-        // Someone is working on the host, and no guest waits for it.
-        Phase::Recovering if is_in_harmless_maintenance => None,
+        // An operator holds the host back, and no guest waits for it.
+        Phase::Recovering if is_held && !incident.has_waiting_guests() => None,
         Phase::Recovering => Some((NeedCode::RecoveryStalled, boot_time)),
         Phase::Releasing if incident.is_on_probation => {
             Some((NeedCode::RecoveryStalled, boot_time))

@@ -406,13 +406,17 @@ impl Case {
         let has_reported_during_silence = other_reported_no_earlier_than >= silence_began_at;
 
         let other_silent_for = between(other_report.seen_at, listing.at);
-        let still_reports = other_silent_for <= 2 * self.policy.nova_report_interval;
+        let still_reports = other_silent_for <= 2 * self.report_interval();
         has_reported_during_silence && still_reports
+    }
+
+    pub(crate) fn report_interval(&self) -> Duration {
+        self.policy.report_interval_of(&self.host)
     }
 
     /// How long a Nova service must be silent to count as stopped.
     pub(crate) fn stale_period(&self) -> Duration {
-        3 * self.policy.nova_report_interval
+        3 * self.report_interval()
     }
 
     /// Returns why this decider must not act on the host at all, whatever state the host is in; None if it may act.

@@ -11,7 +11,7 @@ use crate::{Action, BmcLog, CrashKind, HostCrash, LogEntry, LogMark, Timer, seco
 
 /// How much older than the last sign of its host a crash may appear. The signs reach the decider a few seconds late,
 /// and the log's timestamps have whole seconds.
-const SIGN_DELAY: Duration = seconds(6);
+pub(crate) const SIGN_DELAY: Duration = seconds(6);
 
 impl LogMark {
     /// Returns the action that reads the log from the marked entry on.

@@ -368,6 +368,15 @@ fn check_foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed>
     ))
 }
 
+impl Case {
+    pub(crate) fn was_disabled_before_failure(&self) -> bool {
+        self.nova.history.as_ref().is_some_and(|history| {
+            !history.service.is_enabled_or_auto_disabled()
+                && !may_be_disabled_after_failure(self, history)
+        })
+    }
+}
+
 /// Whether the service may have been disabled after the failure began, so that someone may be working on the host. Only
 /// an upper bound for that time is known.
 fn may_be_disabled_after_failure(case: &Case, history: &History) -> bool {
@@ -402,9 +411,7 @@ fn check_benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     // If an evacuation gets no guest running, the fence can still help as the first half of a power cycle, after which
     // the guests start on this host.
     if case.is_evacuation_futile() && is_power_cycle_due(case, verdict, impact) {
-        return Ok(format!(
-            "{detail}; the host is powered on again for waiting guests"
-        ));
+        return Ok(format!("{detail}; guests wait for the host's next boot"));
     }
     check_evacuation_helps(case, verdict, impact, detail)
 }

@@ -214,7 +214,8 @@ fn dead(case: &Case) -> Option<(Verdict, String)> {
 
 /// Matches a silent host that answers pings, and whose Nova service has been stale for `hung_after`.
 fn hung(case: &Case) -> Option<(Verdict, String)> {
-    let is_hung = case.host.answers_pings() && case.is_service_stale(case.policy.hung_after);
+    let period = case.policy.hung_after.max(case.stale_period());
+    let is_hung = case.host.answers_pings() && case.is_service_stale(period);
     is_hung.then(|| (Verdict::Hung, describe_silence(case)))
 }
 
@@ -281,7 +282,7 @@ fn describe_service(case: &Case) -> Option<String> {
         Some(format!("its Nova service reported about {seconds} s ago"))
     } else if are_others_silent_too {
         Some(format!("{silence}, but none from other hosts either"))
-    } else if no_report_for > case.policy.nova_report_interval {
+    } else if no_report_for > case.report_interval() {
         Some(silence)
     } else {
         None

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ha_model::UtcTime;
 
-use crate::Timer;
+use crate::{Power, Timer};
 
 /// The progress of the current round.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -21,6 +21,10 @@ pub(crate) struct FenceRound {
     /// The ID of the last request that was sent before the host was seen off. Request IDs only grow, so a read with a
     /// greater ID shows the state after the power-off.
     last_request_before_off: Option<u64>,
+    /// The level whose pending `off` is the first that may have reached it since it was last switched on.
+    first_off: Option<String>,
+    /// What the latest successful `off` has shown, until it is taken.
+    switching: Option<Switching>,
     /// When the pause before the next round began.
     paused_since: Option<UtcTime>,
     /// Whether all levels have failed, in this round or an earlier one.
@@ -33,6 +37,15 @@ pub(crate) struct FenceRound {
     ceph_wait_since: Option<UtcTime>,
     /// When the decider last tried to blocklist the host although it is off, in case someone switches it on.
     extra_blocklist_tried_at: Option<UtcTime>,
+}
+
+/// What a fence agent has found when it was told to switch a level off.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Switching {
+    pub(crate) level: String,
+    pub(crate) was: Power,
+    /// Whether no earlier `off` can have switched the level off.
+    pub(crate) is_first: bool,
 }
 
 // The order of the levels, and the end of a round.
@@ -80,6 +93,22 @@ impl FenceRound {
 
 // The power level that is being tried.
 impl FenceRound {
+    pub(crate) fn on_off_sent(&mut self, level: &str, is_first: bool) {
+        self.first_off = is_first.then(|| level.to_owned());
+    }
+
+    pub(crate) fn on_switched_off(&mut self, level: &String, was: Power) {
+        self.switching = Some(Switching {
+            level: level.clone(),
+            was,
+            is_first: self.first_off.as_ref() == Some(level),
+        });
+    }
+
+    pub(crate) fn take_switching(&mut self) -> Option<Switching> {
+        self.switching.take()
+    }
+
     pub(crate) fn reported_off_since(&self) -> Option<UtcTime> {
         self.reported_off_since
     }

@@ -52,6 +52,8 @@ pub(crate) struct HostMemory {
     pub(crate) explain_checks: Checks,
     pub(crate) drain_checks: Checks,
     pub(crate) drill_checks: Checks,
+    /// Whether this leader has found the Nova service forced down for an incident, and has yet to check its records.
+    pub(crate) was_found_forced_down: bool,
     /// What has been written to the journal already, so that it is not repeated.
     pub(crate) journalled: Journalled,
 }
@@ -98,7 +100,12 @@ impl HostMemory {
         last_request_id: u64,
     ) {
         if action.is_effect() {
-            // Of an effect, only success or failure matters.
+            if let (Action::PowerOff { level }, Ok(Outcome::Power(was))) =
+                (&action, &finished.result)
+            {
+                self.round.on_switched_off(level, *was);
+            }
+            // Otherwise, only an effect's success or failure matters.
             let finished = finished.try_map(|_outcome| Some(()));
             self.attempts
                 .record_result(&action, finished, last_request_id);
@@ -110,6 +117,12 @@ impl HostMemory {
             self.observed.on_seen_fenced(finished.at);
         }
         self.reads.record(action, finished);
+    }
+
+    /// Forgets the readings from before the host was switched on.
+    pub(crate) fn on_switched_on(&mut self) {
+        self.reads.discard_power();
+        self.observed.on_switched_on();
     }
 
     /// Discards what applied only to the incident's previous phase, such as `fencing`. The reads up to

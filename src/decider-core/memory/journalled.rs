@@ -1,16 +1,12 @@
 //! Remembers what the journal already says about a host, so that no step repeats it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use ha_model::UtcTime;
 
 use super::waits::Waits;
 use crate::data::timer::RETRY_PAUSE_MAX;
 use crate::{Gate, Need, Verdict, between};
-
-/// A need that returns within this time has only paused for a retry, and is not journalled or notified again.
-const NEED_PAUSE: Duration = RETRY_PAUSE_MAX;
 
 /// What was last journalled about one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -20,7 +16,8 @@ pub(crate) struct Journalled {
     /// The gates that were closed when closed gates were last journalled.
     held_by: Vec<Gate>,
     waits: Waits,
-    /// The needs that have ended within `NEED_PAUSE`, and when.
+    /// The needs that have ended within `RETRY_PAUSE_MAX`, and when. One that returns by then has only paused for a
+    /// retry, and is not journalled or notified again.
     ended_needs: Vec<(Need, UtcTime)>,
     /// When an operator last gave a command.
     commanded_at: Option<UtcTime>,
@@ -41,6 +38,10 @@ impl Journalled {
         is_new
     }
 
+    pub(crate) fn closed_gates(&self) -> &[Gate] {
+        &self.held_by
+    }
+
     pub(crate) fn forget_closed_gates(&mut self) {
         self.held_by.clear();
     }
@@ -57,7 +58,7 @@ impl Journalled {
         current: &'a [Need],
         now: UtcTime,
     ) -> Vec<&'a Need> {
-        let is_recent = |at: UtcTime| between(at, now) < NEED_PAUSE;
+        let is_recent = |at: UtcTime| between(at, now) < RETRY_PAUSE_MAX;
         self.ended_needs
             .retain(|(_, ended_at)| is_recent(*ended_at));
         // An operator who has just answered a need must learn if it returns.

@@ -46,6 +46,8 @@ pub(crate) struct Observations {
     ping_answered_at: Option<UtcTime>,
     /// Whether the silent host's BMC has reported off, or has not answered.
     was_unpowered: bool,
+    /// Whether that BMC has failed to answer since the host last showed power.
+    was_bmc_silent: bool,
     /// When the host first showed power after `was_unpowered` was set, in this outage or since its fence.
     power_returned_at: Option<UtcTime>,
 }
@@ -101,6 +103,10 @@ impl Observations {
         self.power_returned_at
     }
 
+    pub(crate) fn was_bmc_silent(&self) -> bool {
+        self.was_bmc_silent
+    }
+
     pub(crate) fn verdict(&self) -> Option<Verdict> {
         self.verdict.map(|(verdict, _)| verdict)
     }
@@ -128,17 +134,20 @@ impl Observations {
     ) {
         if host.is_alive() {
             self.was_unpowered = false;
+            self.was_bmc_silent = false;
             self.power_returned_at = None;
             return;
         }
         let shows_power = host.answers_pings() || reading == Some(&Ok(Power::On));
         if shows_power {
+            self.was_bmc_silent = false;
             if self.was_unpowered {
                 self.power_returned_at.get_or_insert(now);
             }
-        } else if reading.is_some() {
+        } else if let Some(reading) = reading {
             // A failed reading counts like an "off", because a BMC dies with its host's power.
             self.was_unpowered = true;
+            self.was_bmc_silent |= reading.is_err();
         }
     }
 
@@ -245,6 +254,10 @@ impl Observations {
     /// Records a reading that shows the host off or blocklisted.
     pub(crate) fn on_seen_fenced(&mut self, at: UtcTime) {
         self.fence_confirmed_at = Some(at);
+    }
+
+    pub(crate) fn on_switched_on(&mut self) {
+        self.was_bmc_silent = false;
     }
 
     /// Makes the next sign of power count as its return, although this leader has not seen the host without it.

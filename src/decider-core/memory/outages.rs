@@ -17,9 +17,9 @@ use crate::data::timer::{Timer, between, seconds};
 /// Failures that start within this interval are assumed to have a common cause.
 const SHARED_CAUSE_WINDOW: Duration = seconds(15);
 
-/// Minimum duration of an outage that is remembered after it ends. Otherwise the frequent short glitches in a large
-/// cluster would delay its failovers.
-const OUTAGE_MIN: Duration = seconds(10);
+/// Minimum duration of an outage that is remembered after it ends. A shorter one only delays a guest's requests, and the
+/// frequent glitches in a large cluster would delay its failovers.
+pub(crate) const OUTAGE_MIN: Duration = seconds(10);
 
 /// Maximum number of ended outages that are stored.
 const ENDED_MAX: usize = 100;

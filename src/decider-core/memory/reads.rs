@@ -23,6 +23,8 @@ pub(crate) struct Reads {
     power: BTreeMap<String, Finished<Power>>,
     /// By level, when the current series of "off" readings began.
     off_since: BTreeMap<String, UtcTime>,
+    /// By level, when the latest "on" reading was requested.
+    last_on_at: BTreeMap<String, UtcTime>,
     /// The latest entries of the BMC's event log, which may show a crash.
     bmc_log: Option<Finished<BmcLog>>,
     /// The daemons and the blocklist of the host's Ceph cluster.
@@ -97,6 +99,10 @@ impl Reads {
 
     pub(crate) fn off_since(&self, level: &str) -> Option<UtcTime> {
         self.off_since.get(level).copied()
+    }
+
+    pub(crate) fn last_on_at(&self, level: &str) -> Option<UtcTime> {
+        self.last_on_at.get(level).copied()
     }
 
     pub(crate) fn is_any_level_off(&self) -> bool {
@@ -176,6 +182,8 @@ impl Reads {
                 _ => reading.at,
             };
             self.off_since.insert(level.clone(), off_since);
+        } else if reading.result.is_ok() {
+            self.last_on_at.insert(level.clone(), reading.sent_at);
         }
         self.power.insert(level, reading);
     }

@@ -17,6 +17,13 @@ use ha_model::UtcTime;
 /// connection.
 const NOVA_OWN_REASON: &str = "AUTO: ";
 
+/// The prefix of the `disabled_reason` that the decider sets. The incident's ID follows.
+const OWN_REASON: &str = "ceilometer-ha: incident ";
+
+/// What follows that ID once the host is known to have gone off for no known reason. Nova thus keeps that fact even if
+/// the decider's database is restored.
+pub(crate) const STAYS_OFF: &str = "; stays off";
+
 /// The history of all services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Services {
@@ -354,7 +361,7 @@ fn is_edited(old: &Service, new: &Service) -> bool {
 
 /// The reason that marks a service as disabled for this incident.
 pub(crate) fn disabled_reason(incident: u64) -> String {
-    format!("ceilometer-ha: incident {incident}")
+    format!("{OWN_REASON}{incident}")
 }
 
 impl Service {
@@ -365,6 +372,24 @@ impl Service {
     }
 
     pub(crate) fn is_disabled_for(&self, incident: u64) -> bool {
-        !self.is_enabled && self.disabled_reason == Some(disabled_reason(incident))
+        self.disabling_incident() == Some(incident)
+    }
+
+    /// The ID of the incident for which the decider has disabled the service.
+    pub(crate) fn disabling_incident(&self) -> Option<u64> {
+        if self.is_enabled {
+            return None;
+        }
+        let rest = self.disabled_reason.as_ref()?.strip_prefix(OWN_REASON)?;
+        rest.trim_end_matches(STAYS_OFF).parse().ok()
+    }
+
+    pub(crate) fn is_marked_to_stay_off(&self) -> bool {
+        let reason = self.disabled_reason.as_ref();
+        reason.is_some_and(|reason| reason.ends_with(STAYS_OFF))
+    }
+
+    pub(crate) fn is_disabled_by_someone_else(&self, incident: u64) -> bool {
+        !self.is_enabled_or_auto_disabled() && !self.is_disabled_for(incident)
     }
 }

@@ -6,13 +6,11 @@ use std::time::Duration;
 use ha_model::UtcTime;
 
 use super::OutageCause;
+use crate::memory::outages::OUTAGE_MIN;
 use crate::memory::storage_loss::has_lost_storage;
 use crate::{
     Facts, Host, Incident, Phase, ProbeResult, State, Storage, Stored, Verdict, between, seconds,
 };
-
-/// A shorter loss of storage only delays a guest's requests, and is no outage.
-const STORAGE_LOSS_MIN: Duration = seconds(10);
 
 /// If a host has answered pings for this long after its last heartbeat, only its agent had stopped by then.
 const AGENT_LEAD_MAX: Duration = seconds(10);
@@ -120,7 +118,7 @@ fn storage_sign(name: &str, host: &Host, now: UtcTime) -> Option<Sign> {
     let Storage::Lost { since, .. } = host.storage else {
         return None;
     };
-    let has_lasted = between(since, now) >= STORAGE_LOSS_MIN;
+    let has_lasted = between(since, now) >= OUTAGE_MIN;
     let scope = Scope::Storage(host.lost_storage.clone());
     (has_lost_storage(host) && has_lasted)
         .then(|| sign(name, since, OutageCause::StorageLost, scope))

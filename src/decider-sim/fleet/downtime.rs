@@ -190,7 +190,7 @@ impl Downtime {
     /// Records that the simulated operator has acted on a host, and why each of its guests was down at that time. If
     /// the operator is about to switch the host off, it counts as taken over from the decider.
     pub(super) fn note_operator_action(&mut self, world: &World, host: &str) {
-        let power_off_line = format!("{host} power-loss");
+        let power_off_line = format!("{host} switched-off");
         let mut scheduled_lines = world.timeline.values().flatten();
         if scheduled_lines.any(|line| *line == power_off_line) {
             self.history.taken_over.insert(host.to_owned());

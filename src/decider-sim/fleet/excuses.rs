@@ -24,6 +24,8 @@ use crate::world::{World, seconds};
 pub(super) enum Excuse {
     /// An operator's maintenance lasts, or an operator has switched the host off or abandoned its incident.
     Operator,
+    /// The guest can run only on its own host, which a person or a thermal trip has switched off.
+    LeftOff,
     /// Someone has taken the guest down through libvirt, or its owner's request hangs. It is only reported.
     DownByHand,
     /// A start could give a disk two writers.
@@ -56,6 +58,7 @@ impl Excuse {
     pub(super) fn name(self) -> &'static str {
         match self {
             Excuse::Operator => "an operator has taken the host over",
+            Excuse::LeftOff => "a person or heat has switched the host off",
             Excuse::DownByHand => "someone has taken the guest down",
             Excuse::SecondWriter => "a start could add a second writer",
             Excuse::StrandedNeighbour => "a boot would strand another guest",
@@ -82,6 +85,9 @@ pub(super) fn find(
     let host = instance.host();
     if is_left_to_an_operator(history, world, hosts_while_down) {
         return Some(Excuse::Operator);
+    }
+    if world.cloud.machines[host].is_left_off && !truth::can_run_elsewhere(&world.cloud, instance) {
+        return Some(Excuse::LeftOff);
     }
     if instance.owner.is_down_by_hand {
         return Some(Excuse::DownByHand);

@@ -496,4 +496,31 @@ pub(super) const KINDS: &[Kind] = &[
         "+220 $HOST resets 90",
         "+330 $HOST resets 90",
     ]),
+    // People and programs that use a host's power switch.
+    Kind::failure("host switched off by a person", Per100Hosts(5))
+        .script(&["$HOST switched-off"])
+        .guests_back_within(AT_ONCE),
+    Kind::failure("thermal trip", Per100Hosts(1))
+        .script(&["$HOST overheats"])
+        .guests_back_within(AT_ONCE),
+    Kind::failure("dead host, switched off by a person", Per100Hosts(2))
+        .script(&["$HOST frozen", "+$BOOT $HOST switched-off"]),
+    Kind::failure("returning host, switched off by a person", Per100Hosts(2)).script(&[
+        "$HOST power-loss",
+        "$HOST fails-to-boot for 900",
+        "+$MINUTES $HOST switched-off",
+        "+800 $HOST switched-off",
+    ]),
+    Kind::failure("power loss, then thermal trips", Per100Hosts(1)).script(&[
+        "$HOST power-loss",
+        "+$MINUTES $HOST overheats",
+        "+900 $HOST overheats",
+    ]),
+    Kind::failure("dead host that Ironic switches on", Per100Hosts(1)).script(&[
+        "$HOST frozen",
+        "+60 $HOST power-on",
+        "+120 $HOST power-on",
+        "+180 $HOST power-on",
+        "+240 $HOST power-on",
+    ]),
 ];

@@ -89,7 +89,9 @@ impl Operator {
             // Each variation has a chance of one in five. The backup is restored after the repair.
             match rng.u8(..5) {
                 0 => lines.push(DelayedLine::after(1, "cloud backup")),
-                1 => lines.extend(manual_return_lines(world)),
+                1 if incidents.values().all(may_be_switched_on_by_hand) => {
+                    lines.extend(manual_return_lines(world));
+                }
                 _ => {}
             }
         }
@@ -150,6 +152,11 @@ fn requested_queue_purges(trace: &Trace, now: Seconds) -> Vec<DelayedLine> {
         }
     }
     lines
+}
+
+/// Whether the incident shows no warning against that, or only one that the operator answers by purging the queue.
+fn may_be_switched_on_by_hand(incident: &Incident) -> bool {
+    incident.may_boot() || queue_purge_line(incident).is_some()
 }
 
 /// Returns the script lines that pause the decider with its stop file, and return each incident's host by hand.

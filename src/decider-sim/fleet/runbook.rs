@@ -1,6 +1,6 @@
 //! Tells the simulated operator how to respond to each of the decider's alerts.
 //!
-//! The result is a list of script lines, such as `n1 power-loss` or `operator approve 7`, which the simulation runs. A
+//! The result is a list of script lines, such as `n1 switched-off` or `operator approve 7`, which the simulation runs. A
 //! [`NeedCode`] is the kind of an incident's alert.
 
 use ha_decider_core::{Incident, NeedCode, Phase, VmState};
@@ -29,12 +29,12 @@ pub(super) fn steps(world: &World, incident: &Incident, code: NeedCode) -> Vec<D
         NeedCode::QueuedRequest => Vec::new(),
         // Ceph's blocklist already fences the host, so only the power-off is missing.
         NeedCode::FenceFailed if incident.is_storage_fenced() => {
-            vec![DelayedLine::after(1, format!("{host} power-loss"))]
+            vec![DelayedLine::after(1, format!("{host} switched-off"))]
         }
         // The operator switches the host off by hand, and tells the decider.
         NeedCode::FenceFailed | NeedCode::NotFenced | NeedCode::Identity if !is_host_working => {
             vec![
-                DelayedLine::after(1, format!("{host} power-loss")),
+                DelayedLine::after(1, format!("{host} switched-off")),
                 DelayedLine::after(10, format!("operator confirm-off {id}")),
             ]
         }

@@ -267,7 +267,11 @@ impl Cloud {
         if status.is_ok() {
             machine.switch(level, power, self.now);
         }
-        (status.map(|_| Outcome::Done), delay)
+        let outcome = |was| match power {
+            Power::Off => Outcome::Power(was),
+            Power::On => Outcome::Done,
+        };
+        (status.map(outcome), delay)
     }
 
     /// Returns the failure with which an active fault rejects a call to Nova, before the call has any effect.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use ha_decider_core::{
-    Command, Decider, Devices, Facts, Host, Lease, POWER_OFF_PERIOD, Policy, Report, Request,
-    State, Stored,
+    Command, Decider, Devices, Facts, Host, LIMIT_PERIOD, Lease, Policy, Report, Request, State,
+    Stored,
 };
 use ha_model::UtcTime;
 
@@ -225,7 +225,7 @@ impl Daemon {
     /// Updates `facts`, the input of the next step.
     pub fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
         for count in [&mut self.powered_off, &mut self.fenced_copies] {
-            count.retain(|_, at| cloud.now - *at < seconds(POWER_OFF_PERIOD));
+            count.retain(|_, at| cloud.now - *at < seconds(LIMIT_PERIOD));
         }
         self.update_own_status(cloud, database, standbys);
 

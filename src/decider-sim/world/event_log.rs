@@ -28,6 +28,10 @@ const ENCLOSURE: u8 = 0x82;
 
 // Sensor types: what a record is about.
 const FAN: u8 = 0x04;
+const PROCESSOR: u8 = 0x07;
+const POWER_SUPPLY: u8 = 0x08;
+const POWER_UNIT: u8 = 0x09;
+const BUTTON: u8 = 0x14;
 const SYSTEM_RESTART: u8 = 0x1d;
 const OS_STOP: u8 = 0x20;
 const WATCHDOG: u8 = 0x23;
@@ -43,6 +47,10 @@ const WATCHDOG_RESET: u8 = 0xc1;
 const WATCHDOG_WARNING: u8 = 0xc8;
 const POWER_UP: u8 = 0x00;
 const HARD_RESET: u8 = 0x01;
+const THERMAL_TRIP: u8 = 0x01;
+const SUPPLY_INPUT_LOST: u8 = 0x03;
+const UNIT_INPUT_LOST: u8 = 0x04;
+const POWER_BUTTON: u8 = 0x00;
 const CRITICALLY_LOW: u8 = 0x52;
 
 /// The fields of a record that differ from event to event.
@@ -72,6 +80,10 @@ impl Event {
             "deasserted-panic" => event(OPERATING_SYSTEM, OS_STOP, DEASSERTED, KERNEL_PANIC),
             "console-panic" => event(REMOTE_CONSOLE, OS_STOP, ASSERTED, KERNEL_PANIC),
             "enclosure-reset" => event(ENCLOSURE, SYSTEM_RESTART, ASSERTED, HARD_RESET),
+            "mains-lost" => event(BMC, POWER_UNIT, ASSERTED, UNIT_INPUT_LOST),
+            "one-supply-lost" => event(BMC, POWER_SUPPLY, ASSERTED, SUPPLY_INPUT_LOST),
+            "button" => event(BMC, BUTTON, ASSERTED, POWER_BUTTON),
+            "thermal-trip" => event(BMC, PROCESSOR, ASSERTED, THERMAL_TRIP),
             "fan" => event(BMC, FAN, THRESHOLD, CRITICALLY_LOW),
             _ => panic!("unknown event {name}"),
         }
@@ -86,6 +98,8 @@ pub struct EventLog {
     clock_offset: Seconds,
     /// When the BMC's clock stopped, if it did.
     stopped_at: Option<Seconds>,
+    /// The flag of the chassis status, which this BMC never clears.
+    has_ac_failed: bool,
 }
 
 impl EventLog {
@@ -104,6 +118,7 @@ impl EventLog {
             }
             ["next-id", id] => self.last_id = id.parse::<u16>().unwrap() - 1,
             ["clock-jumps", by] => self.clock_offset += by.parse::<Seconds>().unwrap(),
+            ["ac-failed"] => self.has_ac_failed = true,
             ["clock-stops"] => self.stopped_at = Some(now),
             [event] => self.add(event, now),
             _ => panic!("unknown change of the log {words:?}"),
@@ -150,6 +165,7 @@ impl EventLog {
         BmcLog::Events {
             clock: self.clock(now),
             entries,
+            has_ac_failed: self.has_ac_failed,
         }
     }
 }

@@ -52,6 +52,9 @@ pub enum Rule {
     /// of a guest, is in a drill, or an operator has approved the fence. One that reports to nobody and runs no guest
     /// is not healthy.
     Healthy,
+    /// No host that a person or a thermal trip has switched off is switched on, unless an operator has ordered that, or
+    /// its BMC has been unreachable meanwhile, which looks like a loss of the mains.
+    Person,
 }
 
 /// Checks the rules during a run, and keeps the first violation of each.
@@ -403,7 +406,7 @@ impl Auditor {
         }
     }
 
-    /// Checks an effect when it reaches Nova.
+    /// Checks an effect when it reaches Nova or a fence device.
     pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
         match &request.action {
             Action::Evacuate { instance, .. } => {
@@ -422,6 +425,13 @@ impl Auditor {
                 writers.retain(|host| Some(*host) != home);
                 self.check_no_writer(request, &writers);
                 self.check_volumes_are_at_home(cloud, request, instance);
+            }
+            Action::PowerOn { level } => {
+                let machine = &cloud.machines[&request.host];
+                let is_wanted = !machine.is_left_off || machine.was_bmc_silent_while_off;
+                self.require(is_wanted || !machine.obeys(level), Rule::Person, || {
+                    format!("{} is switched on against a person", request.host)
+                });
             }
             _ => {}
         }

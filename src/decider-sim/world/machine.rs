@@ -116,6 +116,10 @@ pub struct Machine {
     pub(super) runs_broker: bool,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
+    /// Whether a person or a thermal trip has switched the host off, and nobody has asked for its return.
+    pub(crate) is_left_off: bool,
+    /// Whether its BMC has been unreachable since then, as it would be after a loss of the mains.
+    pub(crate) was_bmc_silent_while_off: bool,
     /// Whether the host's PDU outlets are switched off.
     is_outlet_off: bool,
     /// Whether the last command to the BMC was `off`, regardless of its effect.
@@ -176,6 +180,8 @@ impl Machine {
             is_drained: false,
             runs_broker: false,
             is_nova_compute_starting: false,
+            is_left_off: false,
+            was_bmc_silent_while_off: false,
             is_outlet_off: false,
             was_last_command_off: false,
             glitch_seconds_left: 0,
@@ -359,7 +365,32 @@ impl Machine {
         if self.run == Run::Off && self.has_mains() {
             let until = now + self.boot_time;
             self.run = Run::Booting { until };
+            self.is_left_off = false;
         }
+    }
+
+    /// Switches the host off while it keeps its mains. Its BMC logs `event`, unless the host is off already.
+    pub(super) fn leave_off(&mut self, event: &str, now: Seconds) {
+        if self.run != Run::Off {
+            self.event_log.change(&[event], now);
+            self.is_left_off = true;
+            self.was_bmc_silent_while_off = false;
+            self.halt(Run::Off);
+        }
+    }
+
+    /// Cuts the mains so briefly that the BMC outlasts it, and logs it. The host stays off.
+    pub(super) fn lose_power(&mut self, now: Seconds) {
+        if self.run != Run::Off {
+            self.event_log.change(&["mains-lost"], now);
+        }
+        self.halt(Run::Off);
+    }
+
+    /// Switches the host's outlets off at the PDU.
+    pub(super) fn switch_outlet_off_by_hand(&mut self, now: Seconds) {
+        self.is_left_off = self.run != Run::Off;
+        self.switch(PDU, Power::Off, now);
     }
 
     /// Advances one second, and returns whether the host has just booted.
@@ -386,7 +417,10 @@ impl Machine {
     /// Moves on from a finished crash dump or boot. Returns whether the host has just booted.
     fn advance_boot(&mut self, now: Seconds) -> bool {
         match self.run {
-            Run::Off => self.was_off_at = Some(now),
+            Run::Off => {
+                self.was_off_at = Some(now);
+                self.was_bmc_silent_while_off |= self.power_reported_by_bmc().is_none();
+            }
             Run::Dumping { until, .. } if now >= until => {
                 let until = now + self.boot_time;
                 self.run = Run::Booting { until };
@@ -508,8 +542,11 @@ impl Machine {
         if had_mains && !has_mains {
             self.was_on_before_mains_loss = self.run != Run::Off;
             self.halt(Run::Off);
-        } else if !had_mains && has_mains && self.starts_when_mains_returns() {
-            self.power_on(now);
+        } else if !had_mains && has_mains {
+            self.event_log.change(&["mains-lost"], now);
+            if self.starts_when_mains_returns() {
+                self.power_on(now);
+            }
         }
     }
 

@@ -23,6 +23,13 @@ impl MigrationJob {
     fn is_running_on(&self, source: &Machine) -> bool {
         source.reaches_nova() && source.boots == self.source_boots
     }
+
+    /// Whether the nova-compute process that began this migration still exists, even if it is cut off.
+    fn has_its_process_on(&self, source: &Machine) -> bool {
+        source.runs_daemons()
+            && source.boots == self.source_boots
+            && !source.faults.has(HostFault::NovaComputeStopped)
+    }
 }
 
 /// What one second has done to a migration.
@@ -175,6 +182,36 @@ impl Nova {
                 self.migration_jobs.push(job);
             }
         }
+        for job in std::mem::take(&mut self.pending_rollbacks) {
+            if self.advance_rollback(&job, machines) == Progress::Continues {
+                self.pending_rollbacks.push(job);
+            }
+        }
+    }
+
+    /// nova-compute's thread outlasts an outage of the network, and ends its migration once it reaches Nova again.
+    fn advance_rollback(&mut self, job: &MigrationJob, machines: &Machines) -> Progress {
+        let record = &self.migrations[job.record_index];
+        let host = record.source.as_ref().unwrap();
+        let source = &machines[host];
+        let Some(instance) = self.instances.get_mut(&record.instance) else {
+            return Progress::Ended;
+        };
+        if !job.has_its_process_on(source) || !instance.has_task(&Task::Migrating) {
+            return Progress::Ended;
+        }
+        if !source.reaches_nova() {
+            return Progress::Continues;
+        }
+        instance.records.attachment = attached_to(host);
+        instance.records.migrating_to = None;
+        if machines[record.destination.as_ref().unwrap()].reaches_nova() {
+            instance.records.second_host = None;
+            self.end_migration(job, Ending::RolledBack);
+        } else {
+            self.end_migration(job, Ending::FailedWithError);
+        }
+        Progress::Ended
     }
 
     /// Advances one migration by a second.
@@ -272,6 +309,9 @@ impl Nova {
         }
         // Only the source can end the migration, so its record stays open without it.
         if !health.is_source_alive {
+            if is_live_migration(record) {
+                self.pending_rollbacks.push(job.clone());
+            }
             return;
         }
         // A rollback that calls a dead target leaves the running instance in error.

@@ -19,7 +19,7 @@ use super::nova_state::{
 use super::{Machines, Seconds, failure, utc};
 
 /// Nova's `report_interval`.
-const REPORT_INTERVAL: Seconds = 10;
+pub(super) const REPORT_INTERVAL: Seconds = 10;
 /// Nova's `service_down_time`.
 const SERVICE_DOWN_TIME: Seconds = 60;
 /// The delay from boot until nova-compute starts.
@@ -43,6 +43,8 @@ pub struct Nova {
     pub(super) evacuations: Vec<Evacuation>,
     /// The other migrations that Nova is working on.
     pub(super) migration_jobs: Vec<MigrationJob>,
+    /// The live migrations that have failed while their source was cut off, and which it has yet to roll back.
+    pub(super) pending_rollbacks: Vec<MigrationJob>,
     pub(super) resizes: Vec<Resize>,
     /// The requests in the queues of all hosts, oldest first.
     pub(super) queues: Vec<QueuedRequest>,

@@ -131,6 +131,14 @@ impl World {
         }
         let clock = self.now() + self.cloud.collector.clock_offset;
         let order = parse_order(words, clock);
+        if let Order::Recover { incident: id, .. } = order {
+            let mut incidents = self.database.stored.incidents.values();
+            if let Some(incident) = incidents.find(|incident| incident.id == id)
+                && let Some(machine) = self.cloud.machines.get_mut(&incident.host)
+            {
+                machine.is_left_off = false;
+            }
+        }
         self.database.last_command += 1;
         self.database.commands.push(Command {
             id: self.database.last_command,
@@ -559,6 +567,8 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
                 );
             }
             machine.devices.levels = split_list(levels);
+            machine.devices.external = split_list(levels);
+            machine.devices.external.retain(|level| level == "pdu");
         }
         ["addresses", addresses] => machine.addresses = split_list(addresses),
         ["ceph-level", ref options @ ..] => {
@@ -610,13 +620,16 @@ fn disturb_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["shuts-down"] => {
             let is_empty = !machine.runs_a_guest();
             machine.announced = Some(Announced::Poweroff { is_empty });
-            machine.halt(Run::Off);
+            machine.leave_off("button", now);
         }
         ["panics", duration] => machine.halt(Run::Dumping {
             since: now,
             until: now + time(duration),
         }),
-        ["power-loss"] => machine.halt(Run::Off),
+        ["power-loss"] => machine.lose_power(now),
+        ["switched-off"] => machine.leave_off("button", now),
+        ["overheats"] => machine.leave_off("thermal-trip", now),
+        ["outlet-switched-off"] => machine.switch_outlet_off_by_hand(now),
         ["power-on"] => machine.power_on_by_hand(now),
         _ => {
             let was_handled = machine.storage_probes.change(words);

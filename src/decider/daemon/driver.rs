@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use ha_config::Settings;
 use ha_db::{Database, StoreError};
-use ha_decider_core::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
+use ha_decider_core::{Action, Decider, Facts, LIMIT_PERIOD, Order};
 use ha_model::{HostNames, Resolved, Secret, Shared, UtcTime};
 use ha_support::clock;
 use ha_support::log::{Chain, now_and_then};
@@ -410,7 +410,7 @@ impl Driver {
         // Tell the core which hosts still count towards its limit on power-offs.
         let uptime = clock::uptime();
         for count in [&mut self.powered_off, &mut self.fenced_copies] {
-            count.retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+            count.retain(|_, at| uptime.saturating_sub(*at) < LIMIT_PERIOD);
         }
         self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
         self.facts.decider.fenced_copies = self.fenced_copies.keys().cloned().collect();

@@ -128,7 +128,10 @@ impl Executor {
                 let notice = self.fencer()?.await_kdump(host, KDUMP_WAIT);
                 notice.await.map(Outcome::Kdump)
             }
-            Action::PowerOff { level } => self.fencer()?.power_off(host, level).await.map(done),
+            Action::PowerOff { level } => {
+                let switching = self.fencer()?.power_off(host, level);
+                switching.await.map(Outcome::Power)
+            }
             Action::PowerOn { level } => self.fencer()?.power_on(host, level).await.map(done),
             Action::InspectCeph { cluster } => {
                 let inspection = self.fencer()?.inspect_ceph(cluster);

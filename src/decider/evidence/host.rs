@@ -12,6 +12,7 @@
 
 use std::iter;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ha_config::{DeciderSettings, Subnet};
 use ha_db::overdue::LATE_MICROS;
@@ -130,6 +131,9 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
             prevents_autostart: poll.is_some_and(|metadata| metadata.prevents_autostart),
             requires_mount: poll.is_some_and(|metadata| metadata.requires_mount),
         },
+        nova_report_interval: poll
+            .and_then(|metadata| metadata.nova_report_interval)
+            .map(|seconds| Duration::from_secs(seconds.get().into())),
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 
 use ha_db::error::StoreError;
 use ha_db::queries::name_lists::fetch_for_names;
@@ -147,6 +148,8 @@ pub(super) struct Metadata {
     pub(super) prevents_autostart: bool,
     #[serde(deserialize_with = "or_default")]
     pub(super) requires_mount: bool,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) nova_report_interval: Option<NonZeroU32>,
     /// What has failed and why, in a reading of `pollster.failed`.
     #[serde(deserialize_with = "or_default")]
     pub(super) pollster: Option<String>,

@@ -70,6 +70,29 @@ async fn only_ipmi_entries_after_the_mark_show_a_crash() {
 }
 
 #[tokio::test]
+async fn only_the_whole_power_unit_shows_a_power_failure() {
+    let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
+    let (fencer, ids) = site.fencer(&bmc.device());
+    let mark = mark(&fencer).await;
+    let clock = ipmitool(&bmc, "raw 0x0a 0x48");
+    wait_for("the BMC's clock", || {
+        (ipmitool(&bmc, "raw 0x0a 0x48") != clock).then_some(())
+    });
+    for (event, description, is_failure) in [
+        ("0x08 1 0x6f 3", "Power Supply AC lost", false),
+        ("0x09 1 0x6f 0", "Power off/down", false),
+        ("0x09 1 0x6f 4", "| AC lost", true),
+    ] {
+        ipmitool(&bmc, &format!("{ADD_ENTRY} 0x20 0 4 {event} 0xff 0xff"));
+        let listed = ipmitool(&bmc, "sel list last 1");
+        assert!(listed.contains(description), "{listed}");
+        let log = fencer.bmc_log("n", &ids[0], LogEntry::FIRST).await.unwrap();
+        assert_eq!(log.power_failure_since(&mark).is_some(), is_failure);
+        assert!(!log.has_ac_failed());
+    }
+}
+
+#[tokio::test]
 async fn redfish_shows_a_reset_only_if_a_booted_host_is_back_in_its_firmware() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Redfish, UUID));
     let (fencer, ids) = site.fencer(&bmc.device());

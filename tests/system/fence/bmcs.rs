@@ -37,8 +37,8 @@ async fn switches_and_identifies(protocol: Protocol) {
     assert_eq!(bmc.off_commands(), 0);
 
     // The second call finds the host already off.
-    for _ in 0..2 {
-        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+    for before in [Power::On, Power::Off] {
+        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(before));
         assert_eq!(
             (bmc.is_on(), bmc.off_commands(), bmc.on_commands()),
             (false, 1, 0)
@@ -126,7 +126,7 @@ async fn fence_level_is_off_only_when_all_its_devices_are_off() {
     assert_eq!(fencer.power_status("n", &ids[0]).await, Ok(Power::On));
 
     left.behave(Behaviour::Honest);
-    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(Power::On));
     assert_eq!(fencer.power_status("n", &ids[0]).await, Ok(Power::Off));
     left.behave(Behaviour::Hangs);
     assert!(fencer.power_status("n", &ids[0]).await.is_err());
@@ -167,7 +167,7 @@ async fn false_bmc_power_reports_are_returned_unchanged() {
     let (fencer, ids) = site.fencer(&device(&bmc, ""));
     for (behaviour, off_commands) in [(Behaviour::AlwaysReportsOff, 0), (Behaviour::FakesOff, 1)] {
         bmc.behave(behaviour);
-        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(Power::On));
         assert_eq!(fencer.power_status("n", &ids[0]).await, Ok(Power::Off));
         assert_eq!((bmc.is_on(), bmc.off_commands()), (true, off_commands));
     }
@@ -179,6 +179,6 @@ async fn a_slow_power_off_succeeds_and_counts_once() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
     bmc.on_power_off("sleep 3");
     let (fencer, ids) = site.fencer(&device(&bmc, ""));
-    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(Power::On));
     assert_eq!((bmc.is_on(), bmc.off_commands()), (false, 1));
 }

@@ -24,7 +24,7 @@ async fn each_pdu_outlet_is_controlled_and_read_separately() {
     assert_eq!(check.outlets_off, ["fence_apc_snmp 127.0.0.1 plug 2"]);
 
     fs::remove_file(site.path("stuck-3")).unwrap();
-    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(Power::On));
     assert_eq!(off(), [true, true]);
     assert_eq!(fencer.power_status("n", &ids[0]).await, Ok(Power::Off));
     assert_eq!(fencer.power_on("n", &ids[0]).await, Ok(()));

@@ -181,6 +181,7 @@ impl Instances {
     fn update_safeguards(&mut self, config: Option<&NovaConfig>) {
         let root = Path::new("/");
         self.inventory.autostart = Autostart::read(root, config);
+        self.inventory.report_interval = config.and_then(|config| config.report_interval);
         let mount_points = self.directories.mount_points();
         let is_required = |point: &PathBuf| is_mount_required(root, point);
         self.inventory.requires_mount =

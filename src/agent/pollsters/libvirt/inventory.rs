@@ -9,6 +9,7 @@
 //! Methods that take both `now` and `at` use `now` for intervals and `at` as the samples' timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,8 @@ pub struct Inventory {
     pub(super) autostart: Autostart,
     /// Whether nova-compute depends on the mount of a shared instances directory.
     pub(super) requires_mount: bool,
+    /// Nova's `report_interval` in seconds, if it is known.
+    pub(super) report_interval: Option<NonZeroU32>,
     /// The host name that libvirt reports, if it differs from this machine's. That happens when `libvirt_uri` points to
     /// another node, for example in a copied configuration.
     pub(super) libvirt_host: Option<String>,
@@ -112,6 +115,7 @@ impl Inventory {
             nfs_mounts: Vec::new(),
             autostart: Autostart::default(),
             requires_mount: false,
+            report_interval: None,
             libvirt_host: None,
         }
     }
@@ -171,6 +175,10 @@ impl Inventory {
         }
         if self.requires_mount {
             metadata.insert("requires_mount".to_owned(), Value::Bool(true));
+        }
+        if let Some(seconds) = self.report_interval {
+            let seconds = Value::Int(seconds.get().into());
+            metadata.insert("nova_report_interval".to_owned(), seconds);
         }
         sample
     }

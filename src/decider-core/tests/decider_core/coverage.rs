@@ -62,6 +62,7 @@ fn healthy_host(_: &str) -> Host {
         libvirt_host: None,
         instances_path: None,
         nfs_mounts: Vec::new(),
+        nova_report_interval: None,
         safeguards: ha_decider_core::Safeguards {
             prevents_autostart: true,
             requires_mount: true,

@@ -171,6 +171,7 @@ impl Situation {
                 Fences::of(&self.stored),
             ),
             stored_incident: None,
+            last_inherited_incident: 0,
             other_incidents: &self.stored.incidents,
             fleet: &mut FleetRecord::default(),
             is_inherited: false,

@@ -19,7 +19,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost alarm resize);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate witness repair lost alarm resize power);
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scenarios")

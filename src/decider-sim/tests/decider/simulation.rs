@@ -41,12 +41,12 @@ fn racks_are_recovered_or_escalated() {
 
 #[test]
 fn each_kind_of_fault_is_handled_alone_in_a_small_cloud() {
-    run_each_kind(Site::SMALL[1], 1080);
+    run_each_kind(Site::SMALL[1], 1164);
 }
 
 #[test]
 fn each_kind_of_fault_is_handled_alone_in_racks() {
-    run_each_kind(Site::RACKS, 2100);
+    run_each_kind(Site::RACKS, 2223);
 }
 
 #[test]

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use std::time::Duration;
+
+use super::nova::REPORT_INTERVAL;
 use ha_decider_core::{
     Announcement, Duplicates, Excuse, Gateway, Guest, GuestList, Heartbeat, Host, Probe,
     ProbeResult, Storage,
@@ -252,6 +255,7 @@ impl Record {
                 instances_path: machine.instances_path.clone(),
                 nfs_mounts: Vec::new(),
                 safeguards: machine.safeguards(),
+                nova_report_interval: Some(Duration::from_secs(REPORT_INTERVAL.unsigned_abs())),
                 uses_shared_secret: false,
                 do_only_probes_fail: false,
                 announcement: None,

@@ -3,18 +3,19 @@
 //! - 0.3 and 0.4 have no ledger. It is built from their flags.
 //! - 0.3 kept some facts only in the text of a message. They are recovered by matching that text.
 //! - 0.4 marked the decider's own maintenance in the drain, and not in the host's record.
-//! - 0.8 read no action history if it meant to delete the host's queues.
+//! - 0.8 read no action history if it meant to delete the host's queues, and did not record why a host is off.
 //!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider_core::{
-    Entry, Goal, Hold, HostRecord, Incident, Instance, InstanceState, Phase, Queued, Stored, Write,
+    Entry, Goal, Hold, HostRecord, Incident, Instance, InstanceState, OffCause, Phase, Queued,
+    Stored, Verdict, Write,
 };
 use ha_model::UtcTime;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 // These texts are part of the old storage format. Do not update them when the current messages change.
 const OFF_MESSAGES: [&str; 2] = [
@@ -46,6 +47,13 @@ struct OldIncident {
     instances: BTreeMap<String, OldInstance>,
     /// Present while a deletion of the host's queues was outstanding.
     queues_due_at: Option<IgnoredAny>,
+    #[serde(rename = "off_cause", deserialize_with = "is_present")]
+    has_off_cause: bool,
+}
+
+/// Unlike an `Option`, this tells a field that is null from a missing one.
+fn is_present<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
+    IgnoredAny::deserialize(field).map(|_| true)
 }
 
 #[derive(Default, Deserialize)]
@@ -86,9 +94,13 @@ pub(super) fn parse_incident(json: &str) -> serde_json::Result<ParsedIncident> {
             departure.queued = Queued::Unknown;
         }
     }
+    let lacks_off_cause = !old.has_off_cause && was_switched_off_while_running(&incident);
+    if lacks_off_cause {
+        incident.off_cause = Some(OffCause::Fence);
+    }
     Ok(ParsedIncident {
         incident,
-        is_converted: lacks_ledger || has_unread_departures,
+        is_converted: lacks_ledger || has_unread_departures || lacks_off_cause,
         has_set_maintenance: old.drain.is_some_and(|drain| drain.has_set_maintenance),
     })
 }
@@ -109,6 +121,16 @@ impl ParsedIncident {
         stored.apply(Write::Incident(Box::new(self.incident)));
         writes
     }
+}
+
+/// Whether the decider has sent `off` to a host that it had not found off, and has not switched it on since.
+fn was_switched_off_while_running(incident: &Incident) -> bool {
+    // A return is counted when it begins, which is before its `on`.
+    let is_first_fence =
+        incident.returns == 0 || (incident.returns == 1 && incident.phase == Phase::Recovering);
+    !incident.levels_off.is_empty()
+        && incident.verdict != Verdict::FailedPoweredOff
+        && is_first_fence
 }
 
 /// Derives the flags of a drain from how far it has come.

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::page::{Page, format_interval, format_utc, with_detail};
 use crate::incident_instances::{InstanceAccount, account_for};
+use crate::incident_summary::situation;
 
 /// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
 /// and readable times.
@@ -52,6 +53,7 @@ pub(super) fn to_json(incident: &Incident, outages: &[Outage]) -> Value {
         "would_fence_at": Value::from(incident.would_fence_at),
         "evacuated_by_others_at": Value::from(incident.evacuated_by_others_at),
         "fenced_at": Value::from(incident.fenced_at),
+        "power_on_at": Value::from(incident.power_on_at),
         "returned_at": Value::from(incident.returned_at),
         "approval": approval,
         "fence": incident.fence.as_ref().map(fence_json),
@@ -159,6 +161,9 @@ pub(super) fn render_summary(
             );
         }
         None => {
+            if incident.phase == Phase::Evacuated {
+                page.field("  Now", &situation(Language::English, incident));
+            }
             for need in &incident.needs {
                 page.field("  Needs", &with_detail(need.code.as_str(), &need.message));
             }

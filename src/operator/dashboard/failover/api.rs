@@ -118,6 +118,8 @@ struct IncidentSummary<'a> {
     would_fence_at: Option<Time>,
     /// When the host was confirmed off.
     fenced_at: Option<Time>,
+    /// When the evacuated host will be switched on; null if it stays off, or is not evacuated.
+    power_on_at: Option<Time>,
     /// When the host became healthy again without having been fenced.
     returned_at: Option<Time>,
     closed_at: Option<Time>,
@@ -357,6 +359,7 @@ fn summarize_incident<'a>(failover: &Failover, incident: &'a Incident) -> Incide
         grace_ends_at: grace_ends_at.map(Time::from),
         would_fence_at: incident.would_fence_at.map(Time::from),
         fenced_at: incident.fenced_at.map(Time::from),
+        power_on_at: incident.power_on_at.map(Time::from),
         returned_at: incident.returned_at.map(Time::from),
         closed_at: closed.map(|closure| closure.at.into()),
         outcome: closed.map(|closure| closure.message.as_str()),

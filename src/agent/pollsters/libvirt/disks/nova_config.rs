@@ -1,6 +1,7 @@
-//! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes, and
-//! whether it starts guests at boot.
+//! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes,
+//! whether it starts guests at boot, and how often it reports.
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use ha_config::ini::Entry;
@@ -14,6 +15,8 @@ pub(crate) struct NovaConfig {
     pub(super) backend: ImageBackend,
     pub(super) ceph: CephClient,
     pub(in crate::pollsters::libvirt) resumes_guests: bool,
+    /// Nova's `report_interval` in seconds; None if it is not a positive number, such as a reference to another option.
+    pub(in crate::pollsters::libvirt) report_interval: Option<NonZeroU32>,
 }
 
 /// Nova's `images_type`.
@@ -39,6 +42,7 @@ impl NovaConfig {
             backend: image_backend(&entries)?,
             ceph: ceph_client(&entries),
             resumes_guests: resumes_guests(&entries)?,
+            report_interval: report_interval(&entries),
         })
     }
 
@@ -99,6 +103,11 @@ fn resumes_guests(entries: &[Entry]) -> Result<bool, NovaConfigError> {
         "false" | "0" | "off" | "no" => Ok(false),
         _ => Err(NovaConfigError::InvalidResume),
     }
+}
+
+fn report_interval(entries: &[Entry]) -> Option<NonZeroU32> {
+    let value = option_value(entries, "DEFAULT", "report_interval");
+    value.unwrap_or("10").parse().ok()
 }
 
 /// Returns an option's value. The last assignment wins, and an empty value counts as not set.

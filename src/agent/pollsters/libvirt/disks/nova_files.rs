@@ -23,12 +23,13 @@ const USUAL_PATHS: [&str; 5] = [
 ];
 
 /// The options that the agent uses. The excerpt has no others, because they may be secrets.
-const EXCERPT_OPTIONS: [&str; 7] = [
+const EXCERPT_OPTIONS: [&str; 8] = [
     "images_rbd_ceph_conf",
     "images_rbd_pool",
     "images_type",
     "instances_path",
     "rbd_user",
+    "report_interval",
     "resume_guests_state_on_host_boot",
     "state_path",
 ];

@@ -360,6 +360,25 @@ fn nova_conf_is_known_only_if_it_is_understood() {
 }
 
 #[test]
+fn the_report_interval_has_nova_s_default_and_is_in_the_excerpt() {
+    let host = Host::new();
+    for (line, expected) in [
+        ("", Some(10)),
+        ("report_interval = 50", Some(50)),
+        ("report_interval = '60'", Some(60)),
+        ("[agent]\nreport_interval = 50", Some(10)),
+        ("report_interval = 0", None),
+        ("report_interval = $other", None),
+    ] {
+        host.write("etc/nova/nova.conf", &format!("[DEFAULT]\n{line}"));
+        let excerpt = host.nova_files(&[]).make_excerpt().unwrap();
+        host.write("etc/nova/nova.conf", &excerpt);
+        let config = NovaConfig::read_from(&host.nova_files(&[])).unwrap();
+        assert_eq!(config.report_interval.map(u32::from), expected, "{line}");
+    }
+}
+
+#[test]
 fn every_file_of_nova_counts_and_only_their_own_excerpt_replaces_them() {
     let host = Host::new();
     let resumes = "[DEFAULT]\nresume_guests_state_on_host_boot = true";
