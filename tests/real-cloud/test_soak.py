@@ -27,8 +27,8 @@ class Plans(unittest.TestCase):
     def test_every_fault_and_request_is_drawn(self):
         drawn = {fault.kind for episode in PLANS for fault in episode.faults}
         # The first is combined with the others, and the second needs a shared directory. The third serves
-        # only to time a reboot.
-        self.assertEqual(faults.FAULTS.keys() - drawn, {"bmc-loss", "mount-loss", "reset"})
+        # only to time a reboot, and after the last a host rightly stays off.
+        self.assertEqual(faults.FAULTS.keys() - drawn, {"bmc-loss", "mount-loss", "reset", "switched-off"})
         self.assertTrue(any(fault.loses_bmc for episode in PLANS for fault in episode.faults))
         self.assertEqual({request.kind for episode in PLANS for request in episode.requests}, set(plan.REQUESTS))
 

@@ -36,5 +36,6 @@ mod shared_directory;
 mod soak;
 mod speed;
 mod storage_links;
+mod switching_on;
 mod tenant;
 mod upgrade;

@@ -95,11 +95,16 @@ pub(super) fn print_incident(lab: &Lab) {
     print!("{journal}");
 }
 
-/// Waits until the incident is `recovered`, and checks that its host is in service.
+/// Waits until the first incident is `recovered`, and checks that its host is in service.
 #[track_caller]
 pub(super) fn wait_until_back(lab: &Lab) {
+    wait_until_recovered(lab, 1);
+}
+
+#[track_caller]
+pub(super) fn wait_until_recovered(lab: &Lab, incident: u64) {
     let incident = wait_within(RETURN_LIMIT, "the incident to close", || {
-        let incident = lab.query("incidents 1")["incident"].take();
+        let incident = lab.query(&format!("incidents {incident}"))["incident"].take();
         if incident["state"] == "recovered" {
             Ok(incident)
         } else {

@@ -12,9 +12,24 @@ from .api import CATALOG
 from .layout import CONTROL_PLANE, NODES, RACK, Failed, Lab, address, networks_of, run, write
 
 
+ADD_ENTRY = "raw 0x0a 0x44 0 0 2 0 0 0 0"
+
+
+def ipmitool(node: str, command: str) -> None:
+    run("ipmitool", "-I", "lanplus", "-C", "3", "-H", address(node, "bmc"), "-U", "fencer", "-P", "fencer",
+        *command.split())
+
+
 def power_loss(lab: Lab, node: str) -> None:
-    """the node loses power, and its BMC reports off"""
+    """the node loses its mains; its BMC outlasts that, logs it, and reports off"""
     machines.power_off(lab, node)
+    if (lab.root(RACK) / "services" / f"bmc-{node}").exists():
+        ipmitool(node, f"{ADD_ENTRY} 0x20 0 4 0x09 1 0x6f 4 0xff 0xff")
+
+
+def switched_off(lab: Lab, node: str) -> None:
+    """a person switches the node off through its BMC"""
+    ipmitool(node, "chassis power off")
 
 
 def reset(lab: Lab, node: str) -> None:
@@ -62,9 +77,7 @@ def freeze(lab: Lab, node: str) -> None:
 def panic(lab: Lab, node: str) -> None:
     """the node locks up, and its BMC logs the event that Linux sends in a panic"""
     freeze(lab, node)
-    add_entry = "raw 0x0a 0x44 0 0 2 0 0 0 0 0x41 0 4 0x20 0x46 0x6f 0xa1 0x61 0x74"
-    run("ipmitool", "-I", "lanplus", "-C", "3", "-H", address(node, "bmc"), "-U", "fencer", "-P", "fencer",
-        *add_entry.split())
+    ipmitool(node, f"{ADD_ENTRY} 0x41 0 4 0x20 0x46 0x6f 0xa1 0x61 0x74")
 
 
 def bmc_loss(lab: Lab, node: str) -> None:
@@ -119,5 +132,5 @@ def reconnect(lab: Lab, node: str) -> None:
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
-    for fault in [power_loss, power_cord, reset, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
-                  qemu_crash, daemons_hang, mount_loss]}
+    for fault in [power_loss, power_cord, switched_off, reset, storage_cut, management_cut, isolate, hang, freeze, panic,
+                  bmc_loss, qemu_crash, daemons_hang, mount_loss]}
