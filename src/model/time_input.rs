@@ -5,11 +5,13 @@
 //! |-|-|
 //! | Unix time | `@1772330400` |
 //! | relative to now | `now`, `2h`, `-1h 30min`, `2 days ago`, `PT1H` |
-//! | calendar time | `2026-03-01T02:00Z`, `Sun 2026-03-01 02:00 +02:00`, `tomorrow 08:00`, `14:30` |
+//! | calendar time | `2026-03-01T02:00Z`, `Sun 2026-03-01 02:00 +02:00`, `tomorrow 08:00`, `14:30:05` |
+//! | a mail's date | `Sun, 01 Mar 2026 03:00:00 +0100` |
 //!
 //! Pure: no I/O and no clock.
 
 use jiff::civil::{Date, Time};
+use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use jiff::{Span, Timestamp};
@@ -119,6 +121,10 @@ fn parse_any_form(
         let time = Offset::UTC.to_datetime(require_now(now)?).checked_add(span);
         time.and_then(|time| Offset::UTC.to_timestamp(time))
             .map_err(|_| TimeError::OutOfRange)?
+    } else if let Ok(time) = DateTimeParser::new().parse_timestamp(&text) {
+        time
+    } else if is_bare_number(&text) {
+        return Err(TimeError::BareNumber);
     } else {
         parse_calendar_time(&text.to_ascii_uppercase(), now)?
     };
@@ -134,8 +140,23 @@ fn require_now(now: Option<UtcTime>) -> Result<Timestamp, TimeError> {
     Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
 }
 
+/// Whether the text is a number, and not a date such as `20260301`.
+fn is_bare_number(text: &str) -> bool {
+    text.parse::<i64>().is_ok() && text.parse::<Date>().is_err()
+}
+
+/// Whether the text begins like `17:40` or `7:40`.
+fn starts_with_time_of_day(text: &str) -> bool {
+    let hour = text.split_once(':').map(|(hour, _)| hour);
+    hour.is_some_and(|hour| hour.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
 /// Parses a duration from now, which is negative for the past.
 fn parse_span(text: &str, direction: Direction) -> Option<Span> {
+    // jiff would take `17:40:00` for a duration.
+    if starts_with_time_of_day(text) && !text.ends_with("ago") {
+        return None;
+    }
     // To systemd, `1M` is a month. It is refused, rather than taken for a minute.
     let span: Span = if text.contains('M') {
         text.parse().ok()?
@@ -157,8 +178,7 @@ fn parse_calendar_time(text: &str, now: Option<UtcTime>) -> Result<Timestamp, Ti
         .iter()
         .any(|day| first_word.starts_with(day));
     let text = if is_weekday { rest } else { text };
-    let starts_with_time = text.find(':').is_some_and(|at| at <= 2);
-    let (day, time) = if starts_with_time {
+    let (day, time) = if starts_with_time_of_day(text) {
         ("TODAY", text)
     } else if text.starts_with(char::is_alphabetic) {
         text.split_once(' ').unwrap_or((text, ""))
@@ -194,8 +214,8 @@ fn parse_date(text: &str) -> Result<Date, TimeError> {
         return Err(TimeError::Syntax);
     }
     match parts[..] {
-        [""] | ["", _, _] => Err(TimeError::Syntax),
-        [_] | ["", _] => text.parse().map_err(|_| TimeError::BareNumber),
+        ["", _, _] => Err(TimeError::Syntax),
+        [_] => text.parse().map_err(|_| TimeError::Syntax),
         [year, _, _] if year.len() == 4 => Date::strptime("%F", parts.join("-"))
             .map_err(|error| TimeError::Date(error.to_string())),
         // Such as 01/03/2026, which could have the day or the month first.
@@ -261,6 +281,12 @@ mod tests {
             ("@1772330400.1", "2026-03-01T02:00:00.1"),
             ("2:00", two),
             ("02:00:00 UTC", two),
+            ("02:00:00", two),
+            ("2:00:00", two),
+            ("02:00:00.5", "2026-03-01T02:00:00.5"),
+            ("02:00:00 ago", "2026-03-01T10:00"),
+            ("Sun, 01 Mar 2026 03:00:00 +0100", two),
+            ("1 Mar 2026 02:00 GMT", two),
             ("2026-03-01 02:00", two),
             ("2026-3-1 2:00", two),
             ("2026/03/01 02:00", two),
@@ -303,7 +329,11 @@ mod tests {
             ("1h 30", "expected a time"),
             ("1M", "expected a time"),
             ("1772330400", "leading @"),
-            ("2 fortnights", "needs a unit"),
+            ("2 fortnights", "expected a time"),
+            ("1 March 2026", "expected a time"),
+            ("01 Mar 02:00", "expected a time"),
+            ("17:60:00", "time of day"),
+            ("36:00:00", "time of day"),
             ("2026-03-01 02:00 CET", "time zone"),
             ("2026-03-01T02:00[Europe/Berlin]", "time zone"),
             ("2026-03-01T02:00:00 02:00", "%2B"),
@@ -324,6 +354,19 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_printed_time_is_read_back(second in 0..86_400_i64) {
+            let midnight = UtcTime::parse("2026-03-01T00:00:00").unwrap();
+            let time = UtcTime::from_unix_micros(midnight.unix_micros() + second * 1_000_000);
+            let whole = time.to_second_text().to_string();
+            let (_, of_day) = whole.split_once(' ').unwrap();
+            for text in [&whole, of_day, &format!("{whole} UTC"), &format!("{of_day} UTC")] {
+                for direction in [Direction::Past, Direction::Future] {
+                    prop_assert_eq!(parse_time(text, now(), direction), Ok(time));
+                }
+            }
+        }
+
         #[test]
         fn arbitrary_text_never_panics(text in "[-+@0-9:. TZPWhµé\\[\\]]{0,24}") {
             let _ = parse_time(&text, now(), Direction::Past);
