@@ -272,17 +272,17 @@ impl Reader<'_> {
     }
 }
 
-/// Groups a mapping's nodes into key-value pairs and applies merge keys. Explicit keys override merged keys, and
-/// earlier merges override later merges.
+/// Groups a mapping's nodes into key-value pairs and applies merge keys as Ansible does. Explicit keys override merged
+/// keys, and a later merge key overrides an earlier one. Within one merge key's list, the first mapping wins.
 fn pair_entries(nodes: Vec<Node>, rules: Rules) -> Result<Vec<Entry>, Problem> {
     let mut entries = Vec::new();
-    let mut merged: Vec<Entry> = Vec::new();
+    let mut merges = Vec::new();
     let mut nodes = nodes.into_iter();
     while let Some(Node { line, value }) = nodes.next()
         && let Some(node) = nodes.next()
     {
         match value {
-            Value::Text(key) if &*key == "<<" => merged.extend(merged_entries(&node)?),
+            Value::Text(key) if &*key == "<<" => merges.push(node),
             Value::Text(key) => entries.push(Entry { key, line, node }),
             _ => return Err(Problem::at(line, "a key must be text")),
         }
@@ -293,29 +293,28 @@ fn pair_entries(nodes: Vec<Node>, rules: Rules) -> Result<Vec<Entry>, Problem> {
             return Err(Problem::at(entry.line, "duplicate mapping key"));
         }
     }
-    for entry in merged {
-        let is_new = keys.insert(entry.key.clone());
-        if is_new {
-            entries.push(entry);
+    for merge in merges.iter().rev() {
+        for map in merged_maps(merge)? {
+            // A key that this map repeats stays repeated, so that it is read as it is in that map.
+            let added = map.iter().filter(|entry| !keys.contains(&entry.key));
+            entries.extend(added.cloned());
+            keys.extend(map.iter().map(|entry| entry.key.clone()));
         }
     }
     Ok(entries)
 }
 
-/// Returns the entries that a merge key `<<` adds. Its value is a mapping or a list of mappings.
-fn merged_entries(node: &Node) -> Result<Vec<Entry>, Problem> {
-    let maps = match &node.value {
-        Value::List(maps) => maps,
+/// Returns the mappings of a merge key `<<`. Its value is a mapping or a list of mappings.
+fn merged_maps(node: &Node) -> Result<Vec<&[Entry]>, Problem> {
+    let nodes = match &node.value {
+        Value::List(nodes) => nodes,
         _ => std::slice::from_ref(node),
     };
-    let mut all = Vec::new();
-    for map in maps {
-        let Value::Map(entries) = &map.value else {
-            return Err(Problem::at(node.line, "<< needs a mapping"));
-        };
-        all.extend_from_slice(entries);
-    }
-    Ok(all)
+    let maps = nodes.iter().map(|map| match &map.value {
+        Value::Map(entries) => Ok(&**entries),
+        _ => Err(Problem::at(node.line, "<< needs a mapping")),
+    });
+    maps.collect()
 }
 
 fn syntax_problem(error: &ScanError) -> Problem {
@@ -357,6 +356,33 @@ mod tests {
             problem("a: 1\nb: 2\na: 3"),
             Problem::at(3, "duplicate mapping key")
         );
+    }
+
+    #[test]
+    fn merges_have_the_precedence_of_ansible() {
+        let anchors = "a: &a {user: a, port: 1}\nb: &b {user: b}\n";
+        for (merges, user) in [
+            ("<<: *a, <<: *b", "b"),
+            ("<<: *b, <<: *a", "a"),
+            ("<<: [*a, *b]", "a"),
+            ("<<: *a, <<: [*b, *a]", "b"),
+            ("user: own, <<: *a, <<: *b", "own"),
+        ] {
+            let root = read(&format!("{anchors}host: {{{merges}}}"), Rules::SETTINGS).unwrap();
+            let Value::Map(root) = root.value else {
+                panic!("no map")
+            };
+            let Value::Map(host) = &root[2].node.value else {
+                panic!("no map")
+            };
+            let users = host.iter().filter(|entry| &*entry.key == "user");
+            let users = users.map(|entry| match &entry.node.value {
+                Value::Text(text) => &**text,
+                other => other.type_name(),
+            });
+            assert_eq!(Vec::from_iter(users), [user], "{merges}");
+            assert_eq!(host.len(), 2, "{merges}");
+        }
     }
 
     #[test]
