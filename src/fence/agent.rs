@@ -12,17 +12,7 @@ use super::catalog::{Effect, effect_of};
 use super::device::{Device, program_name};
 use super::options::canonical_name;
 use super::process::{self, Deadline, Invocation, Output, RunError};
-
-/// The environment variable from which `ipmitool -E` reads the password.
-pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";
-
-/// Options that make `fence_ipmilan` append `-E` to ipmitool's arguments, so that ipmitool reads the password from the
-/// environment.
-///
-/// The agent is not given the password, because it would pass it to ipmitool as an argument, which every user can read.
-/// `sudo_path` is the only hook for this that needs no script on disk.
-const IPMI_PASSWORD_FROM_ENVIRONMENT: &str =
-    "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
+use super::secrets::Handover;
 
 /// The exit codes of the action `status`.
 const EXIT_ON: i32 = 0;
@@ -176,7 +166,10 @@ async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
         plug,
         action,
     } = call;
-    let output = process::run(&build_invocation(call), deadline).await;
+    let output = match Handover::prepare(device) {
+        Ok(secrets) => process::run(&build_invocation(call, &secrets), deadline).await,
+        Err(error) => Err(RunError::NotStarted(error)),
+    };
     output.map_err(|error| Failure {
         kind: match error {
             RunError::NotInstalled | RunError::NotStarted(_) => FailureKind::NotSent,
@@ -187,7 +180,7 @@ async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
 }
 
 /// Builds the agent's input and environment for one call.
-fn build_invocation(call: Call<'_>) -> Invocation<'_> {
+fn build_invocation<'a>(call: Call<'a>, secrets: &'a Handover) -> Invocation<'a> {
     let Call {
         device,
         plug,
@@ -205,7 +198,7 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
     }
 
     let is_first_outlet = device.plugs().first() == Some(&plug);
-    let mut environment = Vec::new();
+    input += &secrets.agent_input;
     for (name, value) in &device.options {
         // The option may list several outlets, but this call is for one of them.
         let value = match plug {
@@ -216,10 +209,7 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
             // Pass `delay` only to the call for the first outlet. The outlets are switched one after another, so each
             // would otherwise add the delay again.
             ("delay", _) if !is_first_outlet => {}
-            ("password", password) if device.is_ipmi() => {
-                environment.push((IPMI_PASSWORD_VARIABLE, password));
-                input += IPMI_PASSWORD_FROM_ENVIRONMENT;
-            }
+            _ if secrets.replaces(name) => {}
             // Omit a false value. The agents test only whether the option is present, so even `false` would disable
             // certificate verification.
             ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
@@ -236,7 +226,7 @@ fn build_invocation(call: Call<'_>) -> Invocation<'_> {
     Invocation {
         program: &device.agent,
         arguments: Vec::new(),
-        environment,
+        environment: &secrets.environment,
         input,
         output_bytes_max: None,
     }

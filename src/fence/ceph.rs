@@ -243,7 +243,7 @@ impl Cluster {
         let invocation = Invocation {
             program: PROGRAM,
             arguments: [&options, command].concat(),
-            environment: vec![("CEPH_ARGS", &secret)],
+            environment: &[("CEPH_ARGS", secret.into())],
             output_bytes_max: Some(OUTPUT_BYTES_MAX),
             ..Invocation::default()
         };

@@ -1,8 +1,9 @@
 //! Sends raw IPMI requests to a BMC through `ipmitool`, whose formatted output differs between versions.
 
-use super::agent::{IPMI_PASSWORD_VARIABLE, ipmitool};
+use super::agent::ipmitool;
 use super::device::Device;
 use super::process::{self, Deadline, Invocation};
+use super::secrets::Handover;
 
 /// How `ipmitool` prints the completion code "requested record not present".
 const NOT_PRESENT: &str = "rsp=0xcb";
@@ -22,17 +23,15 @@ pub(super) async fn raw(
     request: &[u8],
     deadline: Deadline,
 ) -> Result<Vec<u8>, IpmiError> {
-    let mut arguments = connection_arguments(device);
+    let secrets = Handover::to_ipmitool(device);
+    let mut arguments = connection_arguments(device, &secrets);
     let request: Vec<String> = request.iter().map(|byte| format!("{byte:#04x}")).collect();
     arguments.push("raw");
     arguments.extend(request.iter().map(String::as_str));
     let invocation = Invocation {
         program: ipmitool(device),
         arguments,
-        environment: vec![(
-            IPMI_PASSWORD_VARIABLE,
-            device.option("password").unwrap_or_default(),
-        )],
+        environment: &secrets.environment,
         ..Invocation::default()
     };
     let output = process::run(&invocation, deadline)
@@ -57,14 +56,15 @@ pub(super) async fn raw(
     Err(IpmiError::Other(device.redact(&message)))
 }
 
-/// Translates the device's options to ipmitool's flags. `-E` makes ipmitool read the password from the environment.
-fn connection_arguments(device: &Device) -> Vec<&str> {
+/// Translates the device's options to ipmitool's flags.
+fn connection_arguments<'a>(device: &'a Device, secrets: &Handover) -> Vec<&'a str> {
     let interface = if device.uses_lanplus() {
         "lanplus"
     } else {
         "lan"
     };
-    let mut arguments = vec!["-I", interface, "-E"];
+    let mut arguments = vec!["-I", interface];
+    arguments.extend(&secrets.ipmitool_flags);
     for (flag, name) in [
         ("-H", "ip"),
         ("-p", "ipport"),
@@ -75,7 +75,9 @@ fn connection_arguments(device: &Device) -> Vec<&str> {
         ("-t", "target"),
         ("-y", "hexadecimal_kg"),
     ] {
-        if let Some(value) = device.option(name) {
+        if let Some(value) = device.option(name)
+            && !secrets.replaces(name)
+        {
             arguments.extend([flag, value]);
         }
     }

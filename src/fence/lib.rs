@@ -26,6 +26,7 @@ mod problem;
 mod process;
 mod redfish;
 pub mod secret_file;
+mod secrets;
 mod system_uuid;
 mod yaml;
 

@@ -7,6 +7,7 @@
 //! - If the daemon is frozen past the deadline, the program's parent process, `timeout`, kills the group.
 
 use std::env;
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -59,7 +60,7 @@ impl Deadline {
 pub(super) struct Invocation<'a> {
     pub(super) program: &'a str,
     pub(super) arguments: Vec<&'a str>,
-    pub(super) environment: Vec<(&'a str, &'a str)>,
+    pub(super) environment: &'a [(&'a str, OsString)],
     pub(super) input: String,
     /// Replaces the default limit for stdout.
     pub(super) output_bytes_max: Option<u64>,
@@ -147,7 +148,7 @@ fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io:
         .envs(inherited)
         .env("PATH", search_path())
         .env("LC_ALL", "C.UTF-8")
-        .envs(invocation.environment.iter().copied())
+        .envs(invocation.environment.iter().cloned())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

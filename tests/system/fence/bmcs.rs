@@ -1,13 +1,12 @@
 //! Tests `fence_ipmilan` and `fence_redfish` against simulated BMCs.
 
-use std::fs;
 use std::time::Duration;
 
 use ha_decider_core::{FailureKind, LevelCheck, Power};
 use ha_support::clock;
 
 use super::Site;
-use crate::support::fence_devices::{Behaviour, PASSWORD, Protocol, SimulatedBmc};
+use crate::support::fence_devices::{Behaviour, Protocol, SimulatedBmc};
 
 const UUID: &str = "4c4c4544-0042-3510-8052-b4c04f564433";
 const OTHER_UUID: &str = "8f1d2c3b-5a69-4788-9a0b-1c2d3e4f5061";
@@ -88,21 +87,6 @@ async fn redfish_verifies_certificates_when_ssl_insecure_is_false() {
         failure.message.contains("CERTIFICATE_VERIFY_FAILED"),
         "{failure}"
     );
-}
-
-#[tokio::test]
-async fn ipmi_password_is_never_passed_on_the_command_line() {
-    let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
-    let recorder = site.script("ipmitool", "echo \"$@\" >>arguments; exec ipmitool \"$@\"");
-    let (fencer, _) = site.fencer(&device(&bmc, &format!("ipmitool_path: {recorder}")));
-    assert_eq!(
-        fencer.check("n").await.unwrap()[0].system_uuid.as_deref(),
-        Some(UUID)
-    );
-    let arguments = fs::read_to_string(site.path("arguments")).unwrap();
-    // The power state, the system UUID, and the event log's clock and last entry.
-    assert_eq!(arguments.lines().count(), 4);
-    assert!(!arguments.contains(PASSWORD), "{arguments}");
 }
 
 #[tokio::test]

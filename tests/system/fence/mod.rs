@@ -12,6 +12,7 @@ mod import;
 mod import_formats;
 mod kdump;
 mod power;
+mod secrets;
 
 use std::path::PathBuf;
 use std::time::Duration;
