@@ -128,7 +128,13 @@ impl HostRecord {
                 changes.extend(self.record_power_check(facts, host, check, now));
             }
         }
-        self.log_mark = first_log_mark(checks, host).map(Box::new);
+        // The log of a host that has just gone off says why, and a new mark would hide that.
+        let is_off = checks
+            .first()
+            .is_some_and(|check| check.power == Ok(Power::Off));
+        if !is_off {
+            self.log_mark = first_log_mark(checks, host).map(Box::new);
+        }
         self.slow_levels = checks
             .iter()
             .filter_map(|check| Some((check.level.clone(), check.slowness.clone()?)))
