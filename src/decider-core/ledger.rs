@@ -257,7 +257,7 @@ pub(crate) fn record_return(turn: &Turn<'_>, incident: &mut Incident, has_reboot
         }
     }
     // Nothing is started in `observe` mode.
-    if turn.case.mode() == Mode::Observe {
+    if turn.case.cluster_mode() == Mode::Observe {
         incident.ledger.clear();
     } else {
         incident

@@ -250,6 +250,9 @@ impl Turn<'_> {
             has_sent_off: !incident.levels_off.is_empty(),
             // A previous leader's power-off, force-down or journalled evacuation may still take effect late. That is
             // harmless during a failover, but not while the host returns to service.
+            is_back_unfenced: incident.phase == Phase::Releasing
+                && incident.fenced_at.is_none()
+                && incident.drain.is_none(),
             is_unsettled: self.is_inherited
                 && matches!(incident.phase, Phase::Recovering | Phase::Releasing),
             drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
@@ -358,9 +361,9 @@ impl Turn<'_> {
     pub(super) fn report_suspension(&mut self) {
         let message = if self.case.decider.is_stopped {
             "the stop file suspends all changes; remove it to continue"
-        } else if self.case.masakari_segment().is_some() {
+        } else if self.case.masakari_segment().is_some() && !self.case.is_back_unfenced() {
             "Masakari manages the host, which suspends all changes; disable its segment, or abandon the incident"
-        } else if self.case.mode() == Mode::Observe {
+        } else if self.case.cluster_mode() == Mode::Observe {
             "observe mode suspends all changes; change the mode, or abandon the incident"
         } else {
             return;

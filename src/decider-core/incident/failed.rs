@@ -391,7 +391,7 @@ fn has_work_for_releasing(incident: &Incident) -> bool {
 fn awaits_survey(turn: &Turn<'_>, healthy_since: UtcTime) -> bool {
     let needs_survey = turn.case.decider.has_nova
         && !turn.is_unknown_to_nova()
-        && turn.case.mode() != Mode::Observe;
+        && turn.case.cluster_mode() != Mode::Observe;
     let is_surveyed = turn.memory.reads.last_survey().is_some_and(|survey| {
         let was_sent_since_return = turn.timer.age(survey.sent_at) <= turn.timer.age(healthy_since);
         survey.result.is_ok() && was_sent_since_return

@@ -16,14 +16,6 @@ use crate::{BLOCKED_MAX, Ending, Incident, NeedCode, Verdict, backoff, between};
 /// Starts the guests that should run on the host, and ends the incident once nothing is left to do. `is_restored` is
 /// whether the host is in its wanted state.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored: bool) {
-    // A reboot opens its incident in this phase, possibly before Masakari's hosts are known.
-    if incident.verdict == Verdict::Rebooted
-        && incident.drain.is_none()
-        && let Some(why) = turn.case.describe_masakari()
-    {
-        turn.close_incident(incident, Ending::Cancelled, why);
-        return;
-    }
     let waited = turn.timer.age(incident.phase_since);
     let pace = Pace::following(waited);
     turn.poll_services(pace);

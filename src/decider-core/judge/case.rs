@@ -108,6 +108,9 @@ pub struct IncidentView {
     pub found_off_at: Option<UtcTime>,
     /// Whether the host is being returned to service while a previous leader's last request may still be in flight.
     pub is_unsettled: bool,
+    /// Whether the host has come back by itself, so that at most its guests are left to start.
+    #[serde(default)]
+    pub is_back_unfenced: bool,
     /// The fence level that a drill tests.
     pub drill_level: Option<String>,
 }
@@ -143,8 +146,27 @@ impl Case {
         }
     }
 
+    /// The host's mode. Masakari's hosts are only observed, except while the guests of one that has rebooted are
+    /// started. The boot safeguards keep those down, and Nova lets nobody evacuate a host whose service is up.
     pub(crate) fn mode(&self) -> Mode {
-        self.policy.mode_for(&self.host, self.service())
+        let is_service_up = self
+            .service()
+            .is_some_and(|service| service.is_up && !service.is_forced_down);
+        if self.is_back_unfenced() && is_service_up && self.host.is_healthy() {
+            self.cluster_mode()
+        } else {
+            self.policy.mode_for(&self.host, self.service())
+        }
+    }
+
+    pub(crate) fn is_back_unfenced(&self) -> bool {
+        let incident = self.incident.as_ref();
+        incident.is_some_and(|incident| incident.is_back_unfenced)
+    }
+
+    /// The mode of the host's cluster, whether or not Masakari manages the host.
+    pub(crate) fn cluster_mode(&self) -> Mode {
+        self.policy.mode_of(&self.host.cluster)
     }
 
     fn service(&self) -> Option<&Service> {
