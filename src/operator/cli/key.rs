@@ -56,6 +56,10 @@ pub enum Command {
         /// Take --host as typed, without asking the database, as for a host that was removed
         #[arg(long, requires = "host")]
         exact: bool,
+
+        /// Retire it even if a host may still need it, as for a stolen key; that host's readings are then rejected
+        #[arg(long)]
+        force: bool,
     },
     /// List key numbers and when each host last used them
     List {
@@ -88,13 +92,21 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 number,
                 host,
                 exact,
+                force,
             } => {
                 let host = match host {
                     Some(name) if !exact => Some(resolve_key_owner(settings, path, name).await?),
                     as_typed => as_typed.clone(),
                 };
-                retire_key(settings, path, *number, host.as_deref())?;
-                warn_about_hosts_using_key(settings, *number, host.as_deref()).await
+                let need = describe_need(settings, *number, host.as_deref()).await;
+                let objection = need.as_deref().filter(|_| !force);
+                retire_key(settings, path, *number, host.as_deref(), objection)?;
+                match need {
+                    Some(need) => output::print_line!(
+                        "{need}; issue new keys before you reload the collectors"
+                    ),
+                    None => Ok(()),
+                }
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
@@ -163,29 +175,24 @@ fn fits_keys_file(host: &str) -> bool {
     is_host_name(host) && !host.starts_with('#') && !host.contains(' ')
 }
 
-/// Names the hosts that still use a key that was just retired, for `only_host` or else for all hosts.
-async fn warn_about_hosts_using_key(
+/// Says why a key may still be needed, by `only_host` or else by any host; None if it is not.
+async fn describe_need(
     settings: &Settings,
     number: u32,
     only_host: Option<&str>,
-) -> Result<(), DaemonError> {
-    // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any rejected
-    // readings.
-    let Ok(uses) = read_key_uses(settings).await else {
-        return Ok(());
+) -> Option<String> {
+    let uses = match read_key_uses(settings).await {
+        Ok(uses) => uses,
+        Err(error) => {
+            return Some(format!(
+                "it is unknown which hosts use it ({})",
+                Chain(&error)
+            ));
+        }
     };
-    let hosts_by_key = key_users(uses);
-    let mut hosts = hosts_by_key.get(&number).cloned().unwrap_or_default();
-    if let Some(only_host) = only_host {
-        hosts.retain(|host| host == only_host);
-    }
-    if hosts.is_empty() {
-        return Ok(());
-    }
-    let hosts = hosts.join(", ");
-    output::print_line!(
-        "issue new keys before reloading, or the collectors will reject readings from {hosts}"
-    )
+    let mut hosts = key_users(uses).remove(&number)?;
+    hosts.retain(|host| only_host.is_none_or(|only| host == only));
+    (!hosts.is_empty()).then(|| format!("it is the newest key of {}", hosts.join(", ")))
 }
 
 /// Reads from the database which keys each host has used.
@@ -235,20 +242,25 @@ fn add_master_key(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
     )
 }
 
-/// Marks a key number as retired in the keys file, for `host` or else for all hosts.
+/// Marks a key number as retired in the keys file, for `host` or else for all hosts. An `objection` prevents that.
 fn retire_key(
     settings: &Settings,
     path: &Path,
     number: u32,
     host: Option<&str>,
+    objection: Option<&str>,
 ) -> Result<(), DaemonError> {
     let of_host = match host {
         Some(host) => format!(" of {}", printable(host)),
         None => String::new(),
     };
     let ring = keys::ring(path)?;
-    check_can_retire(&ring, number, host)
-        .map_err(|why| DaemonError::failed(format!("retiring key {number}{of_host}"), why))?;
+    let what = format!("retiring key {number}{of_host}");
+    check_can_retire(&ring, number, host).map_err(|why| DaemonError::failed(&what, why))?;
+    if let Some(objection) = objection {
+        let why = format!("{objection}; issue new keys first, or add --force");
+        return Err(DaemonError::failed(what, why));
+    }
     key_files::append(path, &retired_line(number, host))
         .map_err(|error| write_error(path, error))?;
     log(settings, || {

@@ -137,6 +137,10 @@ fn host_keys_can_be_issued_rotated_and_retired() {
     run_ok(&site, &["key", "rotate"]);
     reload(&site, &collector);
     refused(&site, &["key", "retire", "7"], "no key with that number");
+    let need = format!("it is the newest key of {HOST}; issue new keys first, or add --force");
+    refused(&site, &["key", "retire", "1"], &need);
+    refused(&site, &["key", "retire", "1", "--host", HOST], &need);
+    assert_eq!(listed(&site)["keys"][0]["is_retired"], false);
     let issued = run_ok(&site, &["key", "issue", HOST]);
     assert!(issued.starts_with(&format!("{HOST} 2 ")), "another number");
     assert_eq!(site.messages("expired_key"), 0);
