@@ -45,7 +45,11 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     }
 
     let probe_reports = probes::run(node, &context);
-    findings.extend(probe_reports.iter().map(probes::finding));
+    findings.extend(
+        probe_reports
+            .iter()
+            .map(|probe| probes::finding(node, probe)),
+    );
 
     let quorum = node.settings().compute.storage_quorum;
     let storage_verdict = combine(ping_verdict, &probe_reports, quorum);

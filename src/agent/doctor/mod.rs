@@ -18,6 +18,8 @@ mod state;
 mod suggestions;
 mod user;
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ha_app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
@@ -50,6 +52,8 @@ struct Node {
     configuration: Configuration,
     /// The places in which discovery found no Ceph monitor, each with the reason.
     discovery_misses: Vec<String>,
+    /// The hosts of the Ceph monitors that a file lacks, each with that file.
+    unlisted_monitors: BTreeMap<String, PathBuf>,
     /// A copy of the agent's saved state for gateways, libvirt and DNS names. Changes are discarded.
     memory: SharedMemory,
     stop: Stop,
@@ -75,6 +79,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         user: AgentUser::find(&settings),
         configuration,
         discovery_misses: search.misses,
+        unlisted_monitors: search.unlisted,
         memory,
         stop: Stop::default(),
         runtime: runtime.handle().clone(),

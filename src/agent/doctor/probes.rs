@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ha_doctor::{Code, Finding};
-use ha_model::storage_probe::ProbeKind;
+use ha_model::storage_probe::{ProbeKind, server};
 use ha_model::{FailReason, GatewayStatus};
 
 use super::Node;
@@ -42,8 +42,21 @@ pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
 }
 
 /// The finding for one service or path.
-pub(super) fn finding(probe: &ProbeReport) -> Finding {
-    diagnose_probe(probe).about(&probe.name)
+pub(super) fn finding(node: &Node, probe: &ProbeReport) -> Finding {
+    let finding = unlisted_monitor(node, probe).unwrap_or_else(|| diagnose_probe(probe));
+    finding.about(&probe.name)
+}
+
+/// Returns a finding if a Ceph monitor responds that a `ceph.conf` lacks. One that is silent may have been retired.
+fn unlisted_monitor(node: &Node, probe: &ProbeReport) -> Option<Finding> {
+    let file = node.unlisted_monitors.get(server(&probe.name)?)?;
+    let responds = probe.result.verdict.is_ok_and(|result| result.is_up());
+    (responds && ProbeKind::of(&probe.name) == ProbeKind::Ceph).then(|| {
+        Code::monitor_unlisted.found(format!(
+            "this monitor responds, but {} lacks it, so no guest can be evacuated here while the listed ones are down",
+            file.display()
+        ))
+    })
 }
 
 /// Chooses the code, message and advice for a probe's result.

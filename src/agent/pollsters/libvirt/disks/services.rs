@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ha_config::{SERVICES_MAX, Settings, services_of};
 use ha_model::storage_probe::{ProbeKind, other_port, server};
@@ -35,6 +35,10 @@ pub(crate) struct Search {
     pub(crate) services: Services,
     /// The places that yielded no Ceph monitor, each with the reason.
     pub(crate) misses: Vec<String>,
+    /// The hosts of the monitors that a file lacks, although a guest or another file has them in its cluster.
+    pub(crate) unlisted: BTreeMap<String, PathBuf>,
+    /// Each file that was read, with its monitors.
+    files: Vec<(PathBuf, Vec<String>)>,
 }
 
 /// Searches for this host's storage services. Ceph's configuration files and Nova's instance directory are used even if
@@ -60,6 +64,7 @@ pub(crate) fn discover(guest_disks: &Disks, settings: &Settings) -> Search {
     }
 
     search.services = merge_services(&nova_monitors, &cinder_clusters, &disks);
+    search.unlisted = unlisted_monitors(&search.files, &disks);
     search
 }
 
@@ -101,7 +106,9 @@ impl Search {
         if monitors.is_empty() {
             self.record_miss(path, "no valid mon_host or mon_addr");
         }
-        monitors.into_iter().take(SERVICES_MAX).collect()
+        let monitors: Vec<String> = monitors.into_iter().take(SERVICES_MAX).collect();
+        self.files.push((path.to_owned(), monitors.clone()));
+        monitors
     }
 
     /// Records why no Ceph monitor was found at `path`.
@@ -159,6 +166,36 @@ fn merge_services(
     // Several files may list the same monitor. It is used if any of their clusters is.
     unused.retain(|name| !used.contains(name));
     Services { used, unused }
+}
+
+/// Returns the hosts of the monitors that a file lacks, each with that file. Two lists describe the same cluster if they
+/// share a host.
+fn unlisted_monitors(files: &[(PathBuf, Vec<String>)], disks: &Disks) -> BTreeMap<String, PathBuf> {
+    let hosts_of = |names: &[String]| -> BTreeSet<String> {
+        let monitors = names
+            .iter()
+            .filter(|name| ProbeKind::of(name) == ProbeKind::Ceph);
+        monitors
+            .filter_map(|name| server(name))
+            .map(str::to_owned)
+            .collect()
+    };
+    let of_files = files.iter().map(|(_, monitors)| hosts_of(monitors));
+    let of_disks = disks
+        .iter()
+        .map(|(disk, servers)| hosts_of(&disk_probe_names(disk, servers)));
+    let clusters: Vec<_> = of_files.chain(of_disks).collect();
+
+    let mut unlisted = BTreeMap::new();
+    for (path, monitors) in files {
+        let listed = hosts_of(monitors);
+        for cluster in clusters.iter().filter(|hosts| !hosts.is_disjoint(&listed)) {
+            for host in cluster.difference(&listed) {
+                unlisted.insert(host.clone(), path.clone());
+            }
+        }
+    }
+    unlisted
 }
 
 /// The probe names of the monitors in all configuration files, the preferred files first.
@@ -279,6 +316,26 @@ mod tests {
         assert_eq!(found("new", &[], &disks), ["ceph://new:3300", old]);
         let both = format!("ceph://new:3300 {old}");
         assert_eq!(found("", &["new"], &disks), ["", both.as_str()]);
+    }
+
+    #[test]
+    fn a_file_lacks_the_monitors_that_others_name_for_its_cluster() {
+        let file = |path: &str, list| (PathBuf::from(path), services_of(ProbeKind::Ceph, list));
+        let files = [
+            file("nova", "a"),
+            file("cinder", "a b"),
+            file("other", "x y"),
+        ];
+        let disk =
+            |name: &str, servers: [&str; 2]| (name.to_owned(), servers.map(str::to_owned).into());
+        let disks = Disks::from([
+            disk("rbd:far", ["x:6789", "z:6789"]),
+            disk("rbd:unknown", ["m:6789", "n:6789"]),
+            disk("iscsi:iqn.2026-01.test:a", ["a:3260", "p:3260"]),
+        ]);
+        let expected =
+            [("b", "nova"), ("z", "other")].map(|(host, path)| (host.into(), path.into()));
+        assert_eq!(unlisted_monitors(&files, &disks), expected.into());
     }
 
     #[test]
