@@ -2,6 +2,7 @@
 
 mod accounts;
 mod authentication;
+mod backup;
 mod batches;
 mod clock_jumps;
 mod current_state;
