@@ -124,7 +124,7 @@ install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" ceilometer_ha.conf pipelin
 install -D -m 644 %{name}-common.logrotate "$root%{_sysconfdir}/logrotate.d/%{name}"
 install -D -m 644 %{name}-common.sysusers "$root/usr/lib/sysusers.d/%{name}.conf"
 install -D -m 644 -t "$root/usr/lib/sysctl.d" 20-%{name}.conf
-install -D -m 644 -t "$root/usr/lib/tmpfiles.d" ceilometer-polling-ha.conf
+install -D -m 644 -t "$root%{_datadir}/%{name}/tmpfiles.d" ceilometer-polling-ha.conf
 install -D -m 755 -t "$root/usr/lib/ocf/resource.d/%{name}" ocf/*
 install -D -m 644 -t "$root%{unitdir}" systemd/*.service systemd/*.socket
 install -D -m 644 -t "$root%{_sysconfdir}/ceilometer" observer/ha_observer.conf
@@ -155,6 +155,13 @@ END
 %post common
 if [ "$1" -eq 1 ] && [ -d /run/systemd/system ]; then
     /usr/lib/systemd/systemd-sysctl --prefix=net.core.rmem_max --prefix=net.ipv4.ping_group_range || :
+fi
+
+%pre -n ceilometer-polling-ha
+# Releases up to 0.8 had the boot safeguard in the package. A host keeps it until the playbook or its operator decides.
+rules=tmpfiles.d/ceilometer-polling-ha.conf
+if [ -e /usr/lib/$rules ] && [ ! -e /etc/$rules ]; then
+    install -D -m 644 /usr/lib/$rules /etc/$rules
 fi
 
 %post -n ceilometer-polling-ha
@@ -225,7 +232,7 @@ END
 %files -n ceilometer-polling-ha
 %program_files ceilometer-polling-ha
 %{unitdir}/%{name}-libvirt.*
-/usr/lib/tmpfiles.d/ceilometer-polling-ha.conf
+%{_datadir}/%{name}
 
 %files -n ceilometer-collector-ha
 %program_files ceilometer-collector-ha

@@ -62,7 +62,7 @@ fn packages_have_the_expected_files_and_dependencies() {
         "ceilometer-polling-ha",
         "/usr/lib/systemd/system/ceilometer-ha-libvirt.service -rw-r--r-- root:root
          /usr/lib/systemd/system/ceilometer-ha-libvirt.socket -rw-r--r-- root:root
-         /usr/lib/tmpfiles.d/ceilometer-polling-ha.conf -rw-r--r-- root:root",
+         /usr/share/ceilometer-ha/tmpfiles.d/ceilometer-polling-ha.conf -rw-r--r-- root:root",
     );
     assert_files(
         "ceilometer-ha-observer",

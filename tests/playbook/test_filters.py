@@ -13,6 +13,7 @@ from ceilometer_ha_ceph import ceph_login, monitors  # noqa: E402
 from ceilometer_ha_checks import node_failures  # noqa: E402
 from ceilometer_ha_fleet import devices, fleet, scrape_jobs  # noqa: E402
 from ceilometer_ha_network import collectors, network  # noqa: E402
+from ceilometer_ha_options import in_own_terms  # noqa: E402
 
 
 def host(name, interfaces, **variables):
@@ -198,7 +199,7 @@ class Checks(unittest.TestCase):
                 ({"publisher": "udp://192.0.2.12:4953"}, True, 1),
                 ({"publisher": "udp://[2001:db8::11]:4953", "agent": ""}, False, 2),
                 ({"gateway": "198.51.100.12", "storage": "", "libvirt": ""}, False, 2)]:
-            findings = [{"check": check, "subject": subject, "verdict": "fail", "found": "", "advice": ""}
+            findings = [{"code": "", "check": check, "subject": subject, "verdict": "fail", "found": "", "advice": ""}
                         for check, subject in failed.items()]
             self.assertEqual(len(node_failures({"findings": findings}, ["[2001:db8::11]"], all_are_up)), count, failed)
 
@@ -209,5 +210,17 @@ class Checks(unittest.TestCase):
                 ("udp://192.0.2.11:4953", False, 1),
                 ("notifier://?topic=ha", False, 1)]:
             findings = [{"check": "publisher", "subject": destination, "verdict": "pass"},
-                        {"check": "agent", "subject": "", "verdict": "fail", "found": "", "advice": ""}]
+                        {"code": "", "check": "agent", "subject": "", "verdict": "fail", "found": "", "advice": ""}]
             self.assertEqual(len(node_failures({"findings": findings}, ["192.0.2.11"], all_are_up)), count, destination)
+
+    def test_a_missing_safeguard_is_left_to_the_last_play(self):
+        finding = {"code": "mount_dependency_missing", "check": "libvirt", "subject": "", "verdict": "fail"}
+        self.assertEqual(node_failures({"findings": [finding]}, [], True), [])
+
+    def test_advice_names_the_roles_variables(self):
+        for advice, expected in [
+                ("then set `[decider] mode = auto`", "then set `ceilometer_ha_mode: auto`"),
+                ("set [decider] mode or cluster_modes", "set ceilometer_ha_mode or cluster_modes"),
+                ("raise `[compute] ping_count`", "raise `ceilometer_ha_options.compute.ping_count`"),
+                ("set `[mysqld] sync_binlog = 1`", "set `[mysqld] sync_binlog = 1`")]:
+            self.assertEqual(in_own_terms(advice), expected)

@@ -22,6 +22,11 @@ fn the_playbook_and_the_packages_give_the_same_options() {
 }
 
 #[test]
+fn a_host_gets_only_its_own_secrets_and_keeps_its_own_files() {
+    assert_passes("test_configure");
+}
+
+#[test]
 fn a_run_changes_the_rights_of_the_broker_account() {
     assert_passes("test_broker");
 }
@@ -32,6 +37,11 @@ mod slow {
     #[test]
     fn plays_check_the_databases_disks_and_certificates() {
         assert_passes("test_database");
+    }
+
+    #[test]
+    fn the_boot_safeguards_follow_the_mode() {
+        assert_passes("test_boot");
     }
 
     #[test]

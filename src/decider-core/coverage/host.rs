@@ -53,7 +53,9 @@ pub(super) fn findings(builder: &CaseBuilder<'_>, name: &str, impact: FenceImpac
     findings.extend(unusable_level_findings(&case));
     findings.extend(missing_level_finding(&case));
     findings.extend(broker_finding(&case));
-    if !host.safeguards.prevents_autostart {
+    // The safeguards are installed with the first mode that acts.
+    let is_observed = input.policy.mode_of(&host.cluster) == Mode::Observe;
+    if !host.safeguards.prevents_autostart && !is_observed {
         let message = "the agent does not report that nothing starts guests when the host boots";
         findings.push(Reason::AutostartPossible.because(message));
     }

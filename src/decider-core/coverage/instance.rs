@@ -18,7 +18,7 @@ use crate::survey::disks;
 use crate::survey::disks::unfenced_instance;
 use crate::survey::host_instances::{Exclusion, Fences, HostInstances};
 use crate::survey::obstacle::Obstacle;
-use crate::{Access, FenceImpact, Guest, Migration, Server, VmState};
+use crate::{Access, FenceImpact, Guest, Migration, Mode, Server, VmState};
 
 /// An instance and the findings about it.
 pub(super) struct CheckedInstance<'a> {
@@ -230,7 +230,9 @@ impl<'a> InstanceChecker<'a> {
                 findings.extend(self.probe_users.finding(host, guest));
                 findings.extend(mounts::lasting_locks(host, guest));
                 findings.extend(self.instances_paths.mismatch(host, guest));
-                findings.extend(self.unguarded_mounts.finding(guest));
+                if self.input.policy.mode_of(&host.cluster) != Mode::Observe {
+                    findings.extend(self.unguarded_mounts.finding(guest));
+                }
             }
         }
         findings

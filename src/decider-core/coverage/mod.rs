@@ -274,7 +274,7 @@ fn general_findings(
     if observed > 0 {
         findings.push(Reason::ObserveMode.because(format!(
             "{observed} of {} hosts are in observe mode, where nothing is recovered; \
-             the report shows what auto mode would do",
+             the report shows what auto mode would do with its boot safeguards",
             hosts.len()
         )));
     }

@@ -193,7 +193,7 @@ impl Reason {
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
             Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
             Reason::NfsLocks => (Unverified, "mount the export with vers=4.1 or later, or else with nolock (docs/guide/storage.md)"),
-            Reason::AutostartPossible => (Unverified, "run the playbook, or upgrade the agent's package and follow ceilometer-polling-ha --check on the host"),
+            Reason::AutostartPossible => (Unverified, "run the playbook, or follow ceilometer-polling-ha --check on the host"),
             Reason::MountNotRequired => (Unverified, "run the playbook, or add RequiresMountsFor with that directory to nova-compute's unit (docs/guide/storage.md)"),
             Reason::VolumesUnverified => (Unverified, "repair Cinder, or give the decider a credential as docs/guide/credentials.md describes"),
 

@@ -84,6 +84,7 @@ impl World {
             ["blocklist-range", range] => {
                 self.cloud.blocked_ranges.insert(range.to_owned());
             }
+            ["nova-resumes-guests"] => self.cloud.nova.resumes_guests = true,
             ["monitor-election"] => self.cloud.elected_at = Some(self.now()),
             ["backup"] => self.database.backup = Some(self.database.stored.clone()),
             ["restore"] => {

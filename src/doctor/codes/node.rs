@@ -63,6 +63,8 @@ catalogue! {
         probe_ok: Pass;
         /// A path probe reads a local disk.
         path_is_local: Warn, "mount the shared storage, or name a file on it in `storage_paths`";
+        /// A Ceph monitor responds, but a `ceph.conf` of its cluster does not list it.
+        monitor_unlisted: Warn, "list every monitor in `mon_host` of that ceph.conf, and restart the agent";
         /// A Ceph cluster that no instance on this node is known to use does not respond.
         unused_service_down: Warn, "if this node should run instances with volumes there, check that the service runs, and that firewalls allow its port from this node";
         /// A storage service does not respond.
@@ -140,12 +142,12 @@ catalogue! {
     check: Libvirt, subject: "autostart", area: "" {
         /// Nothing starts Nova's guests when the node boots.
         autostart_prevented: Pass;
-        /// The rule that removes the autostart flags of Nova's guests at boot is missing or overridden.
-        autostart_rule_missing: Warn, "run the playbook, or put the lines `r! /etc/libvirt/qemu/autostart/instance-*.xml` and `r! /etc/libvirt/qemu/autostart/instance-*.xml.once` into /etc/tmpfiles.d/ceilometer-polling-ha.conf";
+        /// The rule that removes the autostart flags of Nova's guests at boot is missing.
+        autostart_rule_missing: Warn, "nothing in observe mode; otherwise run the playbook, or copy /usr/share/ceilometer-ha/tmpfiles.d/ceilometer-polling-ha.conf to /etc/tmpfiles.d";
         /// libvirt-guests may start guests at boot.
-        libvirt_guests_starts: Warn, "run the playbook, or set ON_BOOT=ignore in /etc/default/libvirt-guests (/etc/sysconfig/libvirt-guests on RPM systems)";
+        libvirt_guests_starts: Warn, "nothing in observe mode; otherwise run the playbook, or set ON_BOOT=ignore in /etc/default/libvirt-guests (/etc/sysconfig/libvirt-guests on RPM systems)";
         /// Nova starts guests at boot.
-        nova_resumes_guests: Warn, "set resume_guests_state_on_host_boot to false in nova.conf, and restart nova-compute and the agent";
+        nova_resumes_guests: Warn, "nothing in observe mode; otherwise set resume_guests_state_on_host_boot to false in nova.conf, and restart nova-compute and the agent";
         /// Nova's configuration is missing, unreadable or invalid, so Nova may start guests at boot, and an empty node is no target for evacuations.
         nova_config_unknown: Warn, "correct the file, or set `[compute] nova_config_files` to nova-compute's files or an excerpt of them; then restart the agent, whose unit copies what its user may not read";
     }

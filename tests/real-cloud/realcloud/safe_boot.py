@@ -1,4 +1,4 @@
-"""What the package and the playbook put on a node to make its boot safe, and what systemd would do with it."""
+"""What the playbook puts on a node to make its boot safe, and what systemd would do with it."""
 from collections.abc import Collection
 from pathlib import Path
 
@@ -19,7 +19,6 @@ def configure(lab: Lab, left_out: Collection[str]) -> None:
         # These hide the real machine's files, and let a test add its own while the node runs.
         for name in TMPFILES, DROP_IN:
             (etc / name).parent.mkdir(parents=True, exist_ok=True)
-        # An empty file also masks that of a package on the real machine.
         rules = "" if "autostart-removal" in left_out else (PROJECT / "packaging" / TMPFILES).read_text()
         write(etc / TMPFILES, rules)
         if lab.shared.exists() and "mount-dependency" not in left_out:

@@ -709,7 +709,14 @@ fn empty_host_has_no_findings_and_observer_has_no_row() {
 
 #[test]
 fn observe_mode_warns_once_and_shows_what_auto_would_do() {
-    let coverage = report(|site| site.input.policy.mode = Mode::Observe);
+    let coverage = report(|site| {
+        site.input.policy.mode = Mode::Observe;
+        site.nfs("4.2", "none");
+        for host in site.input.facts.hosts.values_mut() {
+            host.safeguards.prevents_autostart = false;
+            host.safeguards.requires_mount = false;
+        }
+    });
     assert_eq!(codes(&coverage.summary.findings), "observe_mode");
     assert_eq!(outcome(&coverage), (Protected, ":".to_owned()));
     assert_eq!(row(&coverage, "a").mode, Mode::Observe);

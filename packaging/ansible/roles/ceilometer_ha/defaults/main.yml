@@ -5,7 +5,8 @@
 # ceilometer_ha_options.decider needs mail_to, webhook_url_file or prometheus_alerts.
 ceilometer_ha_mode: "{{ ceilometer_ha_fleet.settings.mode | default('observe') }}"
 
-# Options for ceilometer_ha.conf, by section. They override what the role derives.
+# Options for ceilometer_ha.conf, by section. They override what the role derives. Each host gets only those that its
+# programs read.
 ceilometer_ha_options: {}
 
 # Directory on the Ansible control node with your list of BMCs and the generated secrets. Back it up.
@@ -43,7 +44,7 @@ ceilometer_ha_broker_ca_files: "{{ ceilometer_ha_ca_files }}"
 ceilometer_ha_libvirt_directories: []
 
 # Ceph configuration files on the control node. Every compute node probes their monitors, also while it has no guests.
-# They replace the contents of /etc/ceilometer/ceph.
+# They are written to /etc/ceilometer/ceph, beside any files of your own.
 ceilometer_ha_ceph_configs: "{{ ceilometer_ha_kolla_ceph_configs if ceilometer_ha_is_kolla and cinder_backend_ceph | default(false) | bool else [] }}"
 
 # The decider's Ceph key on the control node, unless --ceph-conf creates it. A run without either prints the command that
@@ -101,6 +102,12 @@ ceilometer_ha_manual_url: file:///usr/share/doc/ceilometer-ha-common/docs
 ceilometer_ha_grafana_directory: >-
   {{ ceilometer_ha_kolla_config ~ '/grafana/dashboards'
      if ceilometer_ha_is_kolla and enable_grafana | default(false) | bool and ceilometer_ha_prometheus_directory | length > 0 else '' }}
+
+# The dashboard's certificate chain and key in one PEM file on the control node. If it exists, the dashboard serves HTTPS
+# on port 8780 of each controller's address, with one token for all. The token is generated once into a file.
+ceilometer_ha_dashboard_certificate: "{{ ceilometer_ha_directory }}/dashboard.pem"
+ceilometer_ha_dashboard_token: >-
+  {{ lookup('ansible.builtin.password', ceilometer_ha_directory ~ '/dashboard_token', length=48, chars=['hexdigits']) }}
 
 # Programs to install on a host. Each has a package and a systemd unit of the same name.
 ceilometer_ha_programs: >-

@@ -1,77 +1,61 @@
 #!/usr/bin/python
-"""Reports what could start a guest when this compute node boots, and the mount that nova-compute needs.
+"""Reports what the node's boot safeguards must cover, and what stands in the way of a failover there.
 
 It changes nothing, and returns no secret.
 """
 from __future__ import annotations
 
-import configparser
-import glob
+import fnmatch
 import json
 import re
 from pathlib import Path
 from typing import Any
 
 from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-found]
+from ansible.module_utils.ceilometer_ha_nova import (  # type: ignore[import-not-found]
+    Options,
+    UnknownConfiguration,
+    is_true,
+    nova_files,
+    read_options,
+    service_token_obstacles,
+)
 
 UNIT_DIRECTORIES = ["/etc/systemd/system", "/run/systemd/generator", "/usr/local/lib/systemd/system",
                     "/usr/lib/systemd/system", "/lib/systemd/system"]
 # The types that the agent takes for shared storage. GlusterFS has another name in fstab.
 SHARED_TYPES = {"nfs", "nfs4", "ceph", "fuse.glusterfs", "glusterfs"}
 GUESTS_FILES = ["/etc/default/libvirt-guests", "/etc/sysconfig/libvirt-guests"]
-RESUME_OPTION = "resume_guests_state_on_host_boot"
-# As oslo.config reads them, in any letter case.
-TRUE_VALUES = ["true", "yes", "on", "1"]
-FALSE_VALUES = ["false", "no", "off", "0"]
+# The script has the default of ON_BOOT, which is `start` upstream and `ignore` on Debian.
+GUESTS_SCRIPTS = ["/usr/lib/libvirt/libvirt-guests.sh", "/usr/libexec/libvirt-guests.sh"]
+RUNNING_DOMAINS = Path("/run/libvirt/qemu")
+NOVA_NAMESPACE = b"http://openstack.org/xmlns/libvirt/nova/"
+RESUME_OPTION = "DEFAULT.resume_guests_state_on_host_boot"
 UUID_PATTERN = "????????-????-????-????-????????????"
 
 
-class UnknownConfiguration(Exception):
-    """Nova's configuration cannot be determined. The text says why, and quotes no line, which can hold a password."""
-
-
-def nova_files(named: list[str], usual: list[str]) -> list[str]:
-    """Returns the files in the order in which they are read. A named one must exist; a directory has `*.conf`."""
-    if not named:
-        return [path for pattern in usual for path in sorted(glob.glob(pattern))]
-    return [file for path in named
-            for file in (sorted(glob.glob(f"{glob.escape(path)}/*.conf")) if Path(path).is_dir() else [path])]
-
-
-def read_defaults(path: str) -> dict[str, str] | None:
-    """Returns the options of [DEFAULT], or None if the file has no section at all."""
-    # As in oslo.config, [DEFAULT] is an ordinary section, and names are case-sensitive.
-    parser = configparser.RawConfigParser(strict=False, default_section="")
-    parser.optionxform = str  # type: ignore[assignment,method-assign]
-    try:
-        parser.read_string(Path(path).read_text(encoding="utf-8-sig", errors="replace"))
-    except OSError as error:
-        raise UnknownConfiguration(f"failed to read {path}: {error.strerror}") from None
-    except configparser.Error as error:
-        raise UnknownConfiguration(f"{path} is not a valid INI file ({type(error).__name__})") from None
-    if not parser.sections():
-        return None
-    return dict(parser["DEFAULT"]) if parser.has_section("DEFAULT") else {}
-
-
-def nova_options(named: list[str], usual: list[str]) -> dict[str, tuple[str, str]]:
-    """Returns each option of [DEFAULT] with the file that sets it last."""
-    files = [(path, found) for path in nova_files(named, usual) if (found := read_defaults(path)) is not None]
-    if not files:
-        raise UnknownConfiguration(f"found no configuration in {', '.join(named or usual)}")
-    options = {name: (value.strip("\"'"), path) for path, found in files for name, value in found.items() if value}
-    resumes, path = options.get(RESUME_OPTION, ("false", ""))
-    if resumes.lower() not in TRUE_VALUES + FALSE_VALUES:
-        raise UnknownConfiguration(f"{RESUME_OPTION} in {path} is neither true nor false")
-    if "$" in instances_path(options):
-        raise UnknownConfiguration("instances_path refers to an option other than state_path")
-    return options
-
-
-def instances_path(options: dict[str, tuple[str, str]]) -> str:
-    state_path, _ = options.get("state_path", ("/var/lib/nova", ""))
-    template, _ = options.get("instances_path", ("$state_path/instances", ""))
+def instances_path(options: Options) -> str:
+    state_path, _ = options.get("DEFAULT.state_path", ("/var/lib/nova", ""))
+    template, _ = options.get("DEFAULT.instances_path", ("$state_path/instances", ""))
     return re.sub(r"\$\{?state_path\}?", lambda _: state_path, template)
+
+
+def read_nova(named: list[str], usual: list[str]) -> tuple[Options, list[str]]:
+    """Returns Nova's options, and what among them stands in the way of a failover."""
+    try:
+        options = read_options(named, usual)
+        if "$" in instances_path(options):
+            raise UnknownConfiguration("instances_path refers to an option other than state_path")
+        obstacles = service_token_obstacles(options, nova_files(named, usual))
+        if is_true(options, RESUME_OPTION):
+            obstacles.append(f"resume_guests_state_on_host_boot is true in {options[RESUME_OPTION][1]}, so this node "
+                             "could start a guest that is being evacuated; set "
+                             "`resume_guests_state_on_host_boot = false` under [DEFAULT] in Nova's configuration")
+    except UnknownConfiguration as error:
+        return {}, [f"Nova's configuration is unknown, so this node might start a guest that is being evacuated: "
+                    f"{error}; correct that, or name nova-compute's files or an excerpt of them in "
+                    "ceilometer_ha_options.compute.nova_config_files"]
+    return options, obstacles
 
 
 def host_path(path: str, volumes: list[str], volumes_directory: str) -> Path:
@@ -128,27 +112,48 @@ def domain_patterns(template: str) -> list[str]:
     return ["instance-*", pattern] if is_further else ["instance-*"]
 
 
+def libvirt_guests_starts() -> bool:
+    """Whether libvirt-guests would start the running guests after a reboot, if it were not for the role's block."""
+    if not any(Path(UNIT_DIRECTORIES[0]).glob("*.wants/libvirt-guests.service")):
+        return False
+    texts = (Path(it).read_text(errors="replace") for it in GUESTS_SCRIPTS + GUESTS_FILES if Path(it).exists())
+    own = re.sub(r"(?ms)^# BEGIN ceilometer-ha$.*?^# END ceilometer-ha$", "", "\n".join(texts))
+    actions = re.findall(r"""(?m)^\s*(?:export\s+)?ON_BOOT=["']?(\w*)""", own)
+    return actions[-1:] != ["ignore"]
+
+
+def foreign_domain_obstacles(directory: Path, patterns: list[str]) -> list[str]:
+    """Names the domains that start at boot now, but not with the safeguards. The decider starts only Nova's."""
+    obstacles = []
+    for path in sorted(directory.glob("*.xml")):
+        if NOVA_NAMESPACE in path.read_bytes():
+            continue
+        name = path.stem
+        has_flag = (directory / "autostart" / path.name).is_symlink()
+        problem = f"the domain {name} is not Nova's, and would stay down after a reboot"
+        if has_flag and any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns):
+            obstacles.append(f"{problem}, because it is named like Nova's; rename it with `virsh domrename`")
+        elif not has_flag and (RUNNING_DOMAINS / path.name).exists() and libvirt_guests_starts():
+            obstacles.append(f"{problem}, because libvirt-guests may start no guests; run `virsh autostart {name}`")
+    return obstacles
+
+
 def report(module: AnsibleModule) -> dict[str, Any]:
-    nova_problem = ""
-    try:
-        options = nova_options(module.params["named_nova_files"], module.params["usual_nova_files"])
-    except UnknownConfiguration as error:
-        # The safeguards for Nova's defaults do no harm.
-        options = {}
-        nova_problem = str(error)
-    name_template, _ = options.get("instance_name_template", ("instance-%08x", ""))
+    options, obstacles = read_nova(module.params["named_nova_files"], module.params["usual_nova_files"])
+    name_template, _ = options.get("DEFAULT.instance_name_template", ("instance-%08x", ""))
+    patterns = domain_patterns(name_template)
     volumes, volumes_directory = module.params["volumes"], module.params["volumes_directory"]
-    resumes, resume_file = options.get(RESUME_OPTION, ("false", ""))
+    libvirt_directory = host_path("/etc/libvirt/qemu", volumes, volumes_directory)
     installed = services()
-    guests_files = [path for path in GUESTS_FILES if Path(path).exists()]
+    guests_files = existing_guests_files = [path for path in GUESTS_FILES if Path(path).exists()]
     if not guests_files and "libvirt-guests.service" in installed:
         guests_files = [GUESTS_FILES[0] if Path("/etc/debian_version").exists() else GUESTS_FILES[1]]
     return {
-        "nova_problem": nova_problem,
-        "resume_file": resume_file if resumes.lower() in TRUE_VALUES else "",
-        "libvirt_directory": str(host_path("/etc/libvirt/qemu", volumes, volumes_directory)),
-        "domain_patterns": domain_patterns(name_template),
+        "obstacles": obstacles + foreign_domain_obstacles(libvirt_directory, patterns),
+        "libvirt_directory": str(libvirt_directory),
+        "domain_patterns": patterns,
         "guests_files": guests_files,
+        "existing_guests_files": existing_guests_files,
         "mount": shared_mount(module, host_path(instances_path(options), volumes, volumes_directory)),
         "nova_units": sorted(name for name in installed
                              if re.search("nova[-_]compute|n-cpu", name) and "ironic" not in name)}

@@ -15,6 +15,8 @@ SHARED = ["ceilometer_ha.conf", "collector/host_keys", "decider/clouds.yaml", "d
 PACKAGES = ["ceilometer-*", "compute-ha*", "ceph-common", "fence-agents*", "ipmitool", "openssh-client", "snmp"]
 # The data directories of monitors and OSDs, as the packages and as cephadm lay them out.
 CEPH_DAEMONS = ["mon/*", "osd/*", "*-*/mon.*", "*-*/osd.*"]
+# The first line of the files that the role writes into a directory that may also hold the operator's.
+HEADER = b"# Managed by ceilometer-ha's playbook."
 
 
 def read_options(path: Path) -> dict[str, str]:
@@ -34,6 +36,12 @@ def brokers(path: Path) -> list[dict[str, object]]:
     text = path.read_text(errors="replace") if path.exists() else ""
     return [{"servers": re.findall(r"@([^@,]+:\d+)(?=,|$)", servers), "vhost": vhost}
             for servers, vhost in re.findall(r"^rabbit://([^/\s]+)/([^?@\s]*)(?:\?.*)?$", text, re.MULTILINE)]
+
+
+def publisher_schemes(pipeline: Path) -> str:
+    """Returns the schemes of the pipeline's URLs, as in "notifier: udp:"."""
+    text = pipeline.read_text(errors="replace") if pipeline.exists() else ""
+    return " ".join(sorted(set(re.findall(r"(\w+:)//", re.sub("#.*", "", text)))))
 
 
 def debian_packages(module: AnsibleModule) -> dict[str, str]:
@@ -84,7 +92,10 @@ def main() -> None:
                   "brokers": brokers(ETC / "decider/nova_transport_url"),
                   "database_servers": items(servers[1] if servers else "")},
         packages=debian_packages(module),
-        ceph_configs=sorted(it.name for it in ETC.glob("ceph/*.conf")),
+        cluster=options.get("compute.cluster", "").replace("$$", "$"),
+        publisher_schemes=publisher_schemes(ETC / "pipeline_ha.yaml"),
+        ceph_configs=sorted(it.name for it in ETC.glob("ceph/*.conf")
+                            if it.is_file() and it.read_bytes().startswith(HEADER)),
         runs_ceph=any(glob.glob(f"/var/lib/ceph/{it}") for it in CEPH_DAEMONS),
         nova_mounts=nova_mounts(module.params["nova_volumes"], module.params["volumes_directory"]))
 

@@ -13,7 +13,8 @@ ETC, STAMPS = Path("/etc/ceilometer"), Path("/var/cache/ceilometer-ha")
 COMMON_INPUTS = ["ceilometer_ha.conf", "database_ca.pem"]
 # Each unit's further files.
 INPUTS = {"ceilometer-polling-ha": ["pipeline_ha.yaml", "host_key", "ceph", "ceph/*"],
-          "ceilometer-collector-ha": ["collector/*"], "compute-ha-decider": ["decider/*"]}
+          "ceilometer-collector-ha": ["collector/*"], "compute-ha": ["dashboard/*"],
+          "compute-ha-decider": ["decider/*"]}
 # A reload is enough for these, which spares the decider its startup period.
 RELOADED = {"fence_devices.yaml", "nova_transport_url", "stop"}
 

@@ -9,15 +9,29 @@
   ansible.builtin.file:
     path: /etc/ceilometer/{{ item }}
     state: absent
-  loop: [ceph, collector, database_ca.pem, decider, host_key, libvirt-auth.conf]
+  loop: "{{ ['collector', 'dashboard', 'database_ca.pem', 'decider', 'host_key', 'libvirt-auth.conf']
+    + ceilometer_ha_own.ceph_configs | map('regex_replace', '^', 'ceph/') | list }}"
   when: ceilometer_ha_purge | bool
+
+- name: Remove the configuration's directories, unless they hold other files
+  ansible.builtin.command:
+    cmd: rmdir --ignore-fail-on-non-empty {{ item }}
+    removes: "{{ item }}"
+  loop: [/etc/ceilometer/ceph, /etc/ceilometer]
+  when: ceilometer_ha_purge | bool
+
+# With RPM, their state and logs stay.
+- name: Remove the programs' users
+  ansible.builtin.user:
+    name: "{{ item }}"
+    state: absent
+  loop: [compute-ha-decider, ceilometer-ha]
+  when: ceilometer_ha_purge | bool and ansible_facts.os_family == 'Debian'
 
 - name: Remove the cached package files
   ansible.builtin.file:
     path: /var/cache/ceilometer-ha
     state: absent
 
-- name: Remove the rules that clear the autostart flags
-  ansible.builtin.file:
-    path: /etc/tmpfiles.d/ceilometer-polling-ha.conf
-    state: absent
+- name: Remove the boot safeguards
+  ceilometer_ha_restore:

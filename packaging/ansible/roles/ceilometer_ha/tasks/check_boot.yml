@@ -13,22 +13,12 @@
     volumes_directory: "{{ container_engine_volumes_path | default(ceilometer_ha_volumes_path) }}"
   register: ceilometer_ha_boot
 
-- name: Check that Nova starts no guest at boot
-  when: ceilometer_ha_boot.nova_problem | length > 0 or ceilometer_ha_boot.resume_file | length > 0
-  vars:
-    unknown: >-
-      Nova's configuration is unknown, so this node might start a guest that is being evacuated: {{ ceilometer_ha_boot.nova_problem }};
-      correct that, or name nova-compute's files or an excerpt of them in ceilometer_ha_options.compute.nova_config_files
-    resumes: >-
-      resume_guests_state_on_host_boot is true in {{ ceilometer_ha_boot.resume_file }}, so this node could start a guest that is being
-      evacuated; set it to false in Nova's configuration
-    problem: "{{ unknown if ceilometer_ha_boot.nova_problem else resumes }}"
-  block:
-    - name: Refuse a failover while Nova may resume guests
-      ansible.builtin.fail:
-        msg: "{{ problem }}, or stay in observe mode"
-      when: ceilometer_ha_may_act
+- name: Refuse a node whose guests could run twice, or could not be evacuated
+  ansible.builtin.fail:
+    msg: "{{ ceilometer_ha_boot.obstacles | join('; also, ') }}; or stay in observe mode"
+  when: ceilometer_ha_boot.obstacles | length > 0 and ceilometer_ha_acts_on_node | bool
 
-    - name: Warn that Nova may resume guests
-      ansible.builtin.debug:
-        msg: "{{ problem }} before you leave observe mode"
+- name: Show what stands in the way of a failover
+  ansible.builtin.debug:
+    msg: "Change this only when you leave observe mode: {{ ceilometer_ha_boot.obstacles | join('; also, ') }}"
+  when: ceilometer_ha_boot.obstacles | length > 0

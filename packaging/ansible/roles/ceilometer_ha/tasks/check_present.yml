@@ -9,6 +9,9 @@
     missing: >-
       {{ ([ceilometer_ha_bmcs] | select | list + ceilometer_ha_ca_files + ceilometer_ha_broker_ca_files + ceilometer_ha_ceph_configs)
          | unique | reject('file') | list }}
+    changes_passwords: >-
+      {{ ceilometer_ha_makes_database and ceilometer_ha_fleet.newest | length > 0 and inventory_hostname in ceilometer_ha_controllers
+         and ['reader', 'collector', 'decider'] | map('regex_replace', '^', ceilometer_ha_directory ~ '/database_') | reject('file') | list | length > 0 }}
     checks:
       - holds: "{{ ceilometer_ha_mode in ['observe', 'approve', 'auto'] }}"
         otherwise: ceilometer_ha_mode must be observe, approve or auto
@@ -31,6 +34,10 @@
         otherwise: >-
           nobody would be told when a failover needs a person; set mail_to, webhook_url_file or prometheus_alerts in
           ceilometer_ha_options.decider as docs/guide/get-protected.md describes, or stay in observe mode
+      - holds: "{{ not changes_passwords or ceilometer_ha_controllers is subset(ceilometer_ha_reached) }}"
+        otherwise: >-
+          a database password is missing from {{ ceilometer_ha_directory }}, and a new one would lock out the controllers
+          that this run does not reach; restore the file, or include every controller
       - holds: "{{ ceilometer_ha_ceph_fence | string | lower in ['auto', 'true', 'false', 'yes', 'no'] }}"
         otherwise: ceilometer_ha_ceph_fence must be auto, true or false
       - holds: "{{ ceilometer_ha_has_ceph_login or ceilometer_ha_ceph_level != 'yes' and ceilometer_ha_hosts_without_bmc | length == 0 }}"
@@ -49,6 +56,13 @@
 - name: Check the node's boot
   ansible.builtin.include_tasks: check_boot.yml
   when: ceilometer_ha_has_own_agent
+
+- name: Check that Nova sends service tokens from the controller
+  ceilometer_ha_tokens:
+    directories: >-
+      {{ [node_config_directory | default('/etc/kolla')] | product(['/nova-api', '/nova-conductor']) | map('join') | list
+         if ceilometer_ha_is_kolla else ['/etc/nova'] }}
+  when: ceilometer_ha_may_act and inventory_hostname in ceilometer_ha_controllers
 
 - name: Check the cloud
   ansible.builtin.include_tasks: check_cloud.yml

@@ -61,14 +61,16 @@
 # The agent needs only the monitors, and gets no secret.
 - name: Write the Ceph clusters of Cinder's volumes
   ansible.builtin.copy:
-    content: "{{ ceilometer_ha_ceph_texts[item] | regex_replace('(?im)^[^=\\n]*(key|secret|password|token)[^=\\n]*=.*$', '') }}\n"
+    content: "# Managed by ceilometer-ha's playbook.\n{{ text }}\n"
     dest: /etc/ceilometer/ceph/{{ item }}
     group: ceilometer-ha
     mode: "0640"
+  vars:
+    text: "{{ ceilometer_ha_ceph_texts[item] | regex_replace('(?im)^[^=\\n]*(key|secret|password|token)[^=\\n]*=.*$', '') }}"
   diff: false
   loop: "{{ ceilometer_ha_ceph_texts | list if ceilometer_ha_has_own_agent else [] }}"
 
-- name: Remove the Ceph clusters that are no longer listed
+- name: Remove the Ceph clusters that the role has written, and that are no longer listed
   ansible.builtin.file:
     path: /etc/ceilometer/ceph/{{ item }}
     state: absent

@@ -17,9 +17,17 @@
 - name: Configure the host
   ansible.builtin.import_tasks: configure.yml
 
-- name: Make the node's boot safe
+- name: Give the dashboard its certificate and token
+  ansible.builtin.include_tasks: dashboard.yml
+  when: ceilometer_ha_serves_dashboard
+
+- name: Install or remove the node's boot safeguards
   ansible.builtin.include_tasks: safe_boot.yml
   when: ceilometer_ha_has_own_agent
+
+- name: Remove the safeguards from a host that runs no guests
+  ceilometer_ha_restore:
+  when: not ceilometer_ha_has_own_agent
 
 - name: Copy the files that the controllers share
   ansible.builtin.include_tasks: share.yml
@@ -68,8 +76,16 @@
     msg: "{{ failures }}"
   vars:
     running: "{{ ceilometer_ha_network | ceilometer_ha_collectors(ceilometer_ha_controller_networks, ceilometer_ha_storage_addresses, []) }}"
-    failures: "{{ ceilometer_ha_checked.stdout | from_json | ceilometer_ha_node_failures(running, not ceilometer_ha_fleet.skipped) }}"
+    failures: "{{ ceilometer_ha_checked.stdout | from_json | ceilometer_ha_node_failures(running, not ceilometer_ha_fleet.skipped)
+      | map('ceilometer_ha_in_own_terms') | list }}"
   when: ceilometer_ha_checks_node and failures | length > 0
+
+- name: Show the warnings of the node checks
+  ansible.builtin.debug:
+    msg: "{{ warnings }}"
+  vars:
+    warnings: "{{ ceilometer_ha_checked.stdout | from_json | ceilometer_ha_node_warnings | map('ceilometer_ha_in_own_terms') | list }}"
+  when: ceilometer_ha_checks_node and warnings | length > 0
 
 - name: Record what this host runs
   ansible.builtin.set_fact:

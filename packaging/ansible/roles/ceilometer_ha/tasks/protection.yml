@@ -27,7 +27,7 @@
 
     - name: Show doctor's warnings and failures
       ansible.builtin.debug:
-        msg: "{{ item.verdict }}: {{ item.found }}; {{ item.advice }}"
+        msg: "{{ item.verdict }}: {{ item.found }}; {{ item.advice | default('', true) | ceilometer_ha_in_own_terms }}"
       loop: "{{ (ceilometer_ha_doctor.stdout | from_json).findings | rejectattr('verdict', 'eq', 'pass') | list }}"
       loop_control:
         label: "{{ item.subject or item.check }}"
@@ -37,14 +37,28 @@
         msg: >-
           {{ [ceilometer_ha_protection.summary | default(ceilometer_ha_protection.msg) if ceilometer_ha_may_act
               else 'The mode is observe, so no instance is protected yet']
-             + (ceilometer_ha_doctor.stdout | from_json).before_auto | default([]) }}
+             + (ceilometer_ha_doctor.stdout | from_json).before_auto | default([]) | map('ceilometer_ha_in_own_terms') | list }}
 
 - name: Show how to open the dashboard
   ansible.builtin.debug:
     msg: >-
       Run `ssh -L 8780:127.0.0.1:8780 {{ ceilometer_ha_deciders | first }}`, open http://127.0.0.1:8780/, and log in with any name
       and the output of `sudo cat /var/lib/ceilometer-ha/dashboard_token` on that controller.
-  when: "'dashboard' not in ceilometer_ha_options"
+  when: "'dashboard' not in ceilometer_ha_options and ceilometer_ha_dashboard_certificate is not file"
+
+- name: Show the dashboard's address
+  ansible.builtin.debug:
+    msg: >-
+      Open https://{{ hostvars[ceilometer_ha_deciders | first].ceilometer_ha_address }}:8780/, and log in with any name and the
+      token in {{ ceilometer_ha_directory }}/dashboard_token.
+  when: "'dashboard' not in ceilometer_ha_options and ceilometer_ha_dashboard_certificate is file"
+
+- name: Show that the nodes have yet to follow the mode
+  ansible.builtin.debug:
+    msg: >-
+      The boot safeguards follow the mode only on the nodes that a run reaches, so run the playbook for the others too.
+      {{ 'Until then, their instances are not protected.' if ceilometer_ha_may_act else 'Until then, nothing starts their guests after a reboot.' }}
+  when: not ceilometer_ha_is_complete and (ceilometer_ha_fleet.settings.mode | default('observe') == 'observe') != (ceilometer_ha_mode == 'observe')
 
 - name: Show how to add the Ceph fence
   ansible.builtin.debug:
@@ -64,3 +78,10 @@
   ansible.builtin.fail:
     msg: "`compute-ha doctor` fails, as shown above. Remove the causes, and run the playbook again."
   when: ceilometer_ha_doctor.rc != 0 and not ceilometer_ha_force | bool
+
+- name: Fail if the database can lose what the decider has recorded
+  ansible.builtin.fail:
+    msg: "{{ unsynced[0].found }}; {{ unsynced[0].advice }}, or go back to observe mode"
+  vars:
+    unsynced: "{{ (ceilometer_ha_doctor.stdout | from_json).findings | selectattr('code', 'eq', 'commits_unsynced') | list }}"
+  when: ceilometer_ha_may_act and unsynced | length > 0 and not ceilometer_ha_force | bool

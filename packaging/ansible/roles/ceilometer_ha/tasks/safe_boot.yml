@@ -1,42 +1,46 @@
 ---
+# In observe mode nobody would start the guests that the safeguards keep down, so a node has them only outside it.
 # Nothing here restarts a service or a guest.
-- name: Clear the autostart flags where the package does not
-  # Without Nova's configuration, the domains' names are unknown, and rules from an earlier run may still be needed.
-  when: ceilometer_ha_boot.nova_problem | length == 0
-  vars:
-    path: /etc/tmpfiles.d/ceilometer-polling-ha.conf
-    directories: "{{ (ceilometer_ha_packaged_libvirt_directories + [ceilometer_ha_boot.libvirt_directory] + ceilometer_ha_libvirt_directories) | unique }}"
-    is_needed: "{{ directories != ceilometer_ha_packaged_libvirt_directories or ceilometer_ha_boot.domain_patterns | length > 1 }}"
+- name: Remove the safeguards that the node's mode does not need
+  ceilometer_ha_restore:
+    autostart: "{{ not ceilometer_ha_acts_on_node | bool }}"
+    mount: "{{ not ceilometer_ha_may_act }}"
+
+- name: Keep the node from starting guests at boot
+  when: ceilometer_ha_acts_on_node | bool
   block:
-    - name: Replace the package's rules
+    # The first play could not check a node whose cluster was unknown then.
+    - name: Refuse a node that is not ready
+      ansible.builtin.fail:
+        msg: "{{ ceilometer_ha_boot.obstacles | join('; also, ') }}"
+      when: ceilometer_ha_boot.obstacles | length > 0
+
+    - name: Clear the autostart flags at boot
       ansible.builtin.copy:
         content: |
-          # Managed by Ansible. It replaces the file in /usr/lib/tmpfiles.d.
+          # Managed by ceilometer-ha's playbook. A guest that was evacuated while this host was off would run twice.
           {% for directory, pattern, suffix in directories | product(ceilometer_ha_boot.domain_patterns, ['.xml', '.xml.once']) %}
           r! {{ (directory ~ '/autostart/' ~ pattern ~ suffix) | ceilometer_ha_systemd_path }}
           {% endfor %}
-        dest: "{{ path }}"
+        dest: /etc/tmpfiles.d/ceilometer-polling-ha.conf
         mode: "0644"
-      when: is_needed | bool
+      vars:
+        directories: "{{ (ceilometer_ha_usual_libvirt_directories + [ceilometer_ha_boot.libvirt_directory] + ceilometer_ha_libvirt_directories) | unique }}"
 
-    - name: Use the package's rules
-      ansible.builtin.file:
-        path: "{{ path }}"
-        state: absent
-      when: not is_needed | bool
+    # The block overrides the operator's own setting, which applies again once the block is removed.
+    - name: Keep libvirt-guests from starting guests
+      ansible.builtin.blockinfile:
+        path: "{{ item }}"
+        marker: "# {mark} ceilometer-ha"
+        block: ON_BOOT=ignore
+        create: true
+        mode: "{{ omit if item in ceilometer_ha_boot.existing_guests_files else '0644' }}"
+      loop: "{{ ceilometer_ha_boot.guests_files }}"
 
-- name: Keep libvirt-guests from starting guests at boot
-  ansible.builtin.lineinfile:
-    path: "{{ item }}"
-    regexp: ^\s*(export\s+)?ON_BOOT=
-    line: ON_BOOT=ignore
-    create: true
-    mode: "0644"
-  loop: "{{ ceilometer_ha_boot.guests_files }}"
-
-# A drop-in is never removed, because a share that has been lost looks like a local directory.
+# Every node needs this while any cluster acts, since an evacuation can choose it. The drop-in stays if the share is
+# gone, because a share that has been lost looks like a local directory.
 - name: Make nova-compute depend on the shared instances directory
-  when: ceilometer_ha_boot.mount is mapping
+  when: ceilometer_ha_may_act and ceilometer_ha_boot.mount is mapping
   block:
     - name: Create the directory of nova-compute's drop-ins
       ansible.builtin.file:

@@ -115,7 +115,7 @@ ceilometer_ha_has_broker: >-
 ceilometer_ha_kolla_nova_file: "{{ node_config_directory | default('/etc/kolla') }}/nova-compute/nova.conf"
 
 # As in packaging/tmpfiles.d.
-ceilometer_ha_packaged_libvirt_directories:
+ceilometer_ha_usual_libvirt_directories:
   - /etc/libvirt/qemu
   - /var/lib/docker/volumes/nova_libvirt_qemu/_data
   - /var/lib/containers/storage/volumes/nova_libvirt_qemu/_data
@@ -162,6 +162,17 @@ ceilometer_ha_listen: "{{ ceilometer_ha_address if ceilometer_ha_prometheus_dire
 ceilometer_ha_may_act: >-
   {{ (ceilometer_ha_options.decider.mode | default(ceilometer_ha_mode) ~ ceilometer_ha_options.decider.cluster_modes | default(''))
      is search('approve|auto') }}
+
+# Whether the decider acts on this node. A cluster from Nova is known only in the node's own play, and until then the
+# installed one stands in.
+ceilometer_ha_acts_on_node: >-
+  {{ ceilometer_ha_options.compute.cluster | default(ceilometer_ha_cluster)
+     | default(ceilometer_ha_own.cluster | default('') if ceilometer_ha_clusters_from else '') | string
+     | ceilometer_ha_mode_of(ceilometer_ha_options.decider.cluster_modes | default('', true),
+                             ceilometer_ha_options.decider.mode | default(ceilometer_ha_mode)) != 'observe' }}
+
+ceilometer_ha_serves_dashboard: "{{ 'compute-ha' in ceilometer_ha_units and ceilometer_ha_dashboard_certificate is file }}"
+ceilometer_ha_makes_token: "{{ ceilometer_ha_options.dashboard | default({}) | select('in', ['token', 'token_file']) | list | length == 0 }}"
 
 # kolla-ansible's Alertmanager tells nobody until it is given a receiver, so enable_prometheus does not count.
 ceilometer_ha_has_listener: >-

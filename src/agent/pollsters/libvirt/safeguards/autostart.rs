@@ -7,11 +7,8 @@ use super::{UNITS, unit_directories};
 use crate::pollsters::libvirt::disks::NovaConfig;
 use crate::pollsters::libvirt::disks::config_files::{existing, read_optional};
 
-/// The package's rules for systemd-tmpfiles. The first of these files that exists hides the other.
-const RULE_FILES: [&str; 2] = [
-    "etc/tmpfiles.d/ceilometer-polling-ha.conf",
-    "usr/lib/tmpfiles.d/ceilometer-polling-ha.conf",
-];
+/// The rules for systemd-tmpfiles, which are installed when the host leaves `observe` mode.
+const RULE_FILE: &str = "etc/tmpfiles.d/ceilometer-polling-ha.conf";
 
 /// The end of the path in a rule that removes the autostart links of Nova's domains.
 const LINK_PATTERN: &str = "/autostart/instance-*.xml";
@@ -44,7 +41,8 @@ pub(crate) struct Autostart {
 impl Autostart {
     /// Reads the files below `root`.
     pub(crate) fn read(root: &Path, nova: Option<&NovaConfig>) -> Self {
-        let rules = read_rules(root).unwrap_or_default();
+        let rules = read_optional(&root.join(RULE_FILE));
+        let rules = rules.ok().flatten().unwrap_or_default();
         let removed: Vec<&str> = rules.lines().filter_map(removed_at_boot).collect();
         let links: Vec<&str> = removed
             .iter()
@@ -72,15 +70,6 @@ impl Autostart {
         let is_flag_removed = self.are_flags_removed && domain_name.starts_with(DOMAIN_PREFIX);
         self.libvirt_guests_starts || (has_flag && !is_flag_removed)
     }
-}
-
-fn read_rules(root: &Path) -> io::Result<String> {
-    for name in RULE_FILES {
-        if let Some(rules) = read_optional(&root.join(name))? {
-            return Ok(rules);
-        }
-    }
-    Ok(String::new())
 }
 
 /// Returns the path of a rule that removes files at boot.
@@ -168,7 +157,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_no_safeguard() {
-        let root = root_with(&[(RULE_FILES[1], RULE)]);
+        let root = root_with(&[(RULE_FILE, RULE)]);
         let read = || Autostart::read(root.path(), None);
         assert!(read().libvirt_guests_starts, "the units are unknown");
 
@@ -176,26 +165,24 @@ mod tests {
         assert!(read().are_flags_removed && !read().libvirt_guests_starts);
         assert!(!read().is_prevented(), "Nova's configuration is unknown");
 
-        fs::create_dir_all(root.path().join("etc/tmpfiles.d")).unwrap();
-        symlink("/nowhere", root.path().join(RULE_FILES[0])).unwrap();
+        fs::remove_file(root.path().join(RULE_FILE)).unwrap();
+        symlink("/nowhere", root.path().join(RULE_FILE)).unwrap();
         assert!(!read().are_flags_removed);
     }
 
     #[test]
-    fn the_administrators_rules_replace_those_of_the_package() {
-        let [own, packaged] = RULE_FILES;
+    fn only_a_rule_for_the_flags_of_instances_counts() {
         assert!(!read(&[]).is_prevented());
-        assert!(read(&[(packaged, RULE)]).is_prevented());
-        assert!(read(&[(own, RULE), (packaged, "")]).is_prevented());
+        assert!(read(&[(RULE_FILE, RULE)]).is_prevented());
         for rules in ["", &format!("# {RULE}"), "r! /etc/libvirt/other-*.xml"] {
-            assert!(!read(&[(own, rules), (packaged, RULE)]).is_prevented());
+            assert!(!read(&[(RULE_FILE, rules)]).is_prevented());
         }
     }
 
     #[test]
     fn each_directory_needs_a_rule_for_one_time_flags_too() {
         let rules = format!("{RULE}r! /srv/qemu/autostart/instance-*.xml\n");
-        let autostart = read(&[(RULE_FILES[0], &rules)]);
+        let autostart = read(&[(RULE_FILE, &rules)]);
         assert!(autostart.are_flags_removed && !autostart.is_prevented());
     }
 
@@ -231,12 +218,12 @@ mod tests {
     #[test]
     fn the_rule_removes_only_the_flags_of_novas_domains() {
         assert!(read(&[]).starts("instance-0000002a", true));
-        let with_rule = read(&[(RULE_FILES[1], RULE)]);
+        let with_rule = read(&[(RULE_FILE, RULE)]);
         assert!(!with_rule.starts("instance-0000002a", true));
         assert!(with_rule.starts("vm-42", true));
         assert!(!with_rule.starts("vm-42", false));
 
-        let with_libvirt_guests = read(&[(RULE_FILES[1], RULE), ENABLED]);
+        let with_libvirt_guests = read(&[(RULE_FILE, RULE), ENABLED]);
         assert!(!with_libvirt_guests.is_prevented());
         assert!(with_libvirt_guests.starts("instance-0000002a", false));
     }
