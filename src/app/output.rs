@@ -14,12 +14,21 @@ const STDERR_LIMIT: Duration = Duration::from_secs(1);
 /// Set once a write to stderr has timed out.
 static IS_STDERR_STALLED: AtomicBool = AtomicBool::new(false);
 
-/// Writes text to stdout.
+/// Writes text to stdout. If the reader has closed the pipe, as `head` does, the text is dropped, so that the command
+/// still finishes its work and reports the result in its exit code.
 pub fn write(text: &str) -> Result<(), DaemonError> {
+    match stream(text) {
+        Err(DaemonError::Unread) => Ok(()),
+        result => result,
+    }
+}
+
+/// Writes a part of a long or endless output. If the reader has closed the pipe, the error `Unread` ends the program
+/// quietly with exit code 0, so this is only for commands that change nothing.
+pub fn stream(text: &str) -> Result<(), DaemonError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        // The reader has closed the pipe, as `head` does. `Unread` ends the program quietly, with exit code 0.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(DaemonError::Unread),
         Err(error) => Err(DaemonError::failed("writing to stdout", error)),
     }

@@ -38,7 +38,6 @@ pub use self::database::Database;
 pub use self::error::{StoreError, StoreErrorKind};
 pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, Resetting};
 pub use self::maintenance::retention::{Expired, Reach, Sweep};
-pub use self::maintenance::windows::MaintenanceChange;
 pub use self::plan::history::first_samples::SMALL_FLEET;
 pub use self::plan::liveness::listening::is_broker;
 pub use self::plan::rows::{HeldBack, RowRefusal};

@@ -52,14 +52,19 @@ impl Database {
             .reset_identity(host))
     }
 
-    /// Replaces a host's maintenance period, or ends it if `window` is None.
-    pub async fn set_maintenance(
+    /// Replaces the maintenance period of all these hosts, or of none. The names must be those of their agents.
+    pub async fn start_maintenance(
         &self,
-        host: &str,
-        window: Option<&ha_model::Maintenance>,
-    ) -> Result<windows::MaintenanceChange, StoreError> {
+        hosts: &[String],
+        window: &ha_model::Maintenance,
+    ) -> Result<(), StoreError> {
         with_writer!(self, |transaction| transaction
-            .set_maintenance(host, window))
+            .start_maintenance(hosts, window))
+    }
+
+    /// Ends the maintenance of all these hosts, or of none. Returns those that were in maintenance.
+    pub async fn end_maintenance(&self, hosts: &[String]) -> Result<Vec<String>, StoreError> {
+        with_writer!(self, |transaction| transaction.end_maintenance(hosts))
     }
 
     /// The database's clock.

@@ -323,19 +323,20 @@ impl Executor {
 
     /// Starts or ends the maintenance window of a drained host.
     async fn set_maintenance(&self, request: &Request, is_on: bool) -> Result<(), StoreError> {
+        let hosts = std::slice::from_ref(&request.host);
+        if !is_on {
+            return self.database.end_maintenance(hosts).await.map(drop);
+        }
         let now = self.database.now().await?;
-        let window = is_on.then(|| Maintenance {
+        let window = Maintenance {
             until: UtcTime::from_unix_micros(now.unix_micros().saturating_add(MAINTENANCE_MICROS)),
             reason: format!(
                 "drained in incident {}",
                 request.incident.unwrap_or_default()
             ),
             set_by: "the decider".to_owned(),
-        });
-        self.database
-            .set_maintenance(&request.host, window.as_ref())
-            .await?;
-        Ok(())
+        };
+        self.database.start_maintenance(hosts, &window).await
     }
 
     /// Returns, for each of these hosts, the time at which its agent last reported a complete guest list.

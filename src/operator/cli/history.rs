@@ -180,7 +180,7 @@ async fn print_pages(
         };
         rows.truncate(rows_left);
         rows_left -= rows.len();
-        output::write(&formatter.rows(&rows))?;
+        output::stream(&formatter.rows(&rows))?;
     }
     output::write(&formatter.end())
 }

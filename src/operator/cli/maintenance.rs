@@ -8,20 +8,19 @@ use std::collections::BTreeSet;
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
-use ha_db::{Database, MaintenanceChange};
+use ha_db::Database;
 use ha_decider::journal::Journal;
 use ha_decider_core::{Incident, NextCommand, Phase};
 use ha_model::{Direction, Maintenance, UtcTime, parse_time};
 use ha_status::HostDetails;
 use ha_status::i18n::Language::English;
-use ha_status::identity::ambiguous_words;
 use ha_support::clock;
 use ha_support::text::printable;
 use nix::unistd::{User, getuid};
 use serde::Serialize;
 
 use super::host_name::resolve_among;
-use super::{Failure, log, unknown_host, with_database};
+use super::{Failure, log, with_database};
 
 /// Maximum length of a reason, in characters. This is the size of the database column that stores it.
 const REASON_CHARS_MAX: usize = 255;
@@ -102,10 +101,19 @@ pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonErro
             let check = refuse_drained_hosts(settings, &hosts).await;
             check.map_err(|why| DaemonError::failed(what, why))?;
         }
-        for host in &hosts {
-            change_maintenance(settings, host, args).await?;
-        }
-        Ok(())
+        let hosts = Vec::from_iter(hosts);
+        let database = Database::open(&settings.database.connection);
+        let outcomes = with_database(what, database, async |database| {
+            change_maintenance(database, settings, &hosts, args).await
+        })
+        .await?;
+        log(settings, || {
+            for Outcome { host, message, .. } in outcomes.iter().filter(|it| it.is_changed) {
+                tracing::warn!(host, user = operator(settings), "{message}");
+            }
+        })?;
+        let lines = outcomes.iter().map(|it| format!("{}\n", it.message));
+        output::write(&String::from_iter(lines))
     })
 }
 
@@ -164,43 +172,47 @@ async fn refuse_drained_hosts(
     }
 }
 
-/// Starts or ends the maintenance of the host `name`, and logs the change.
+/// What the command has done to one host.
+struct Outcome {
+    host: String,
+    is_changed: bool,
+    message: String,
+}
+
+/// Starts or ends the maintenance of all `hosts` in one transaction.
 async fn change_maintenance(
+    database: &Database,
     settings: &Settings,
-    name: &str,
+    hosts: &[String],
     args: &MaintenanceArgs,
-) -> Result<(), DaemonError> {
-    let what = format!("changing the maintenance of {}", printable(name));
-    let database = Database::open(&settings.database.connection);
-    let store_period = async |database: &Database| -> Result<_, Failure> {
-        let now = database.now().await?;
-        let period = requested_period(settings, args, now)?;
-        let change = database.set_maintenance(name, period.as_ref()).await?;
-        Ok((change, period))
+) -> Result<Vec<Outcome>, Failure> {
+    let period = requested_period(settings, args, database.now().await?)?;
+    let (changed, new_state) = if let Some(period) = period {
+        database.start_maintenance(hosts, &period).await?;
+        let (until, reason) = (period.until.to_second_text(), printable(&period.reason));
+        (
+            hosts.to_vec(),
+            format!("in maintenance until {until} UTC: {reason}"),
+        )
+    } else {
+        let ended = database.end_maintenance(hosts).await?;
+        (ended, "no longer in maintenance".to_owned())
     };
-    let (change, period) = with_database(&what, database, store_period).await?;
-    let host = match change {
-        MaintenanceChange::Done(host) => printable(&host),
-        MaintenanceChange::NotActive(host) => {
-            return output::print_line!("{} is not in maintenance", printable(&host));
+    let outcomes = hosts.iter().map(|name| {
+        let is_changed = changed.contains(name);
+        let state = if is_changed {
+            &new_state
+        } else {
+            "not in maintenance"
+        };
+        let host = printable(name);
+        Outcome {
+            message: format!("{host} is {state}"),
+            host,
+            is_changed,
         }
-        MaintenanceChange::Ambiguous(hosts) => {
-            return Err(DaemonError::failed(what, ambiguous_words(name, &hosts)));
-        }
-        MaintenanceChange::Unknown(nearest) => return Err(unknown_host(what, &nearest)),
-    };
-    let message = match period {
-        Some(Maintenance { until, reason, .. }) => {
-            let until = until.to_second_text();
-            let reason = printable(&reason);
-            format!("{host} is in maintenance until {until} UTC: {reason}")
-        }
-        None => format!("{host} is no longer in maintenance"),
-    };
-    log(settings, || {
-        tracing::warn!(host, user = operator(settings), "{message}");
-    })?;
-    output::print_line!("{message}")
+    });
+    Ok(outcomes.collect())
 }
 
 /// Returns the maintenance period to store, or `None` to end maintenance. `now` must come from the database's clock,

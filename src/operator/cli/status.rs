@@ -92,9 +92,9 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
                 Err(error) => format!("{}\n", Chain(&error)),
             };
         if io::stdout().is_terminal() && args.format == Format::Table {
-            output::write(&on_clear_screen(&text))?;
+            output::stream(&on_clear_screen(&text))?;
         } else {
-            output::write(&text)?;
+            output::stream(&text)?;
         }
     }
 }

@@ -148,11 +148,11 @@ impl Listener<'_> {
     fn print(&mut self, inspected: &InspectedMessage) -> Result<(), DaemonError> {
         self.tally.add(inspected);
         match self.args.format {
-            Format::Text => output::print_line!("{inspected}"),
+            Format::Text => output::stream(&format!("{inspected}\n")),
             Format::Json => {
                 let line = serde_json::to_string(inspected)
                     .map_err(|error| DaemonError::failed("writing JSON", error))?;
-                output::print_line!("{line}")
+                output::stream(&(line + "\n"))
             }
         }
     }
