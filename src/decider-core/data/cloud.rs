@@ -45,7 +45,7 @@ pub struct Service {
 pub enum MasakariClaim {
     /// The host is in the enabled failover segment of this name.
     Segment(String),
-    /// Masakari has never answered this process. The text is the latest error.
+    /// Masakari has not answered this process, or its answer may be out of date. The text is the latest error.
     Unread(String),
 }
 

@@ -8,6 +8,7 @@ mod quick {
     mod clouds;
     pub(super) mod faults;
     mod listings;
+    mod masakari;
 }
 
 mod slow {
