@@ -11,6 +11,11 @@ use ha_decider_core::{Mode, Verdict};
 use ha_model::{UtcTime, as_text};
 use ha_support::text::sanitize;
 use serde::Serialize;
+use serde_json::json;
+
+/// The room for the outages in one notification. With 500 events, it then stays under 1 MiB, which is all that nginx
+/// accepts by default.
+const OUTAGE_BYTES_MAX: usize = 300_000;
 
 /// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
 const NAME_CHARS_MAX: usize = 100;
@@ -63,8 +68,46 @@ pub(crate) struct Event {
     pub(crate) verdict: Option<Verdict>,
     pub(crate) state: Option<&'static str>,
     pub(crate) remedy: Option<Remedy>,
-    /// The outages of the incident's guests, or the one of a crashed guest.
+    /// The outages of the incident's guests, or the one of a crashed guest. [`fit_outages`] may leave some out.
     pub(crate) outages: Vec<GuestOutage>,
+    pub(crate) outage_totals: OutageTotals,
+}
+
+/// Sums up all outages of an event, including those that it does not list.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct OutageTotals {
+    outages: usize,
+    ongoing: usize,
+    /// Of those that have ended.
+    longest_seconds: Option<f64>,
+}
+
+impl OutageTotals {
+    pub(crate) fn of(outages: &[GuestOutage]) -> OutageTotals {
+        let durations = outages.iter().filter_map(|outage| outage.seconds);
+        OutageTotals {
+            outages: outages.len(),
+            ongoing: outages.len() - durations.clone().count(),
+            longest_seconds: durations.reduce(f64::max),
+        }
+    }
+}
+
+/// Shortens the events' lists of outages until they fit into one notification. They take turns, so that each keeps its
+/// first ones.
+pub(crate) fn fit_outages(events: &mut [Event]) {
+    let mut bytes = 0;
+    for kept in 0.. {
+        let next = events.iter().filter_map(|event| event.outages.get(kept));
+        let more: usize = next.map(|outage| json!(outage).to_string().len()).sum();
+        bytes += more;
+        if more == 0 || bytes > OUTAGE_BYTES_MAX {
+            for event in events {
+                event.outages.truncate(kept);
+            }
+            return;
+        }
+    }
 }
 
 /// One guest's outage at the time of sending.
@@ -282,10 +325,12 @@ impl Event {
 
     /// The line that sums up the guests' outages; None if there is none.
     fn outages_line(&self) -> Option<String> {
-        let count = self.outages.len();
-        let durations = self.outages.iter().filter_map(|outage| outage.seconds);
-        let ongoing = count - durations.clone().count();
-        match durations.reduce(f64::max) {
+        let OutageTotals {
+            outages: count,
+            ongoing,
+            longest_seconds,
+        } = self.outage_totals;
+        match longest_seconds {
             _ if count == 0 => None,
             Some(longest) if ongoing == 0 => Some(format!(
                 "Outages of guests: {count}, the longest {longest:.0} s"

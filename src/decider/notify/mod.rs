@@ -20,4 +20,4 @@ mod webhook_body;
 
 pub(crate) use self::channel::{Channel, Medium};
 pub(crate) use self::error::SendError;
-pub(crate) use self::message::{Event, Kind, Notification, Remedy};
+pub(crate) use self::message::{Event, Kind, Notification, OutageTotals, Remedy, fit_outages};

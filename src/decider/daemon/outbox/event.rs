@@ -9,7 +9,7 @@ use ha_decider_core::{Incident, Mode, Need, NeedCode, NextCommand, Phase, Policy
 
 use super::cursor::message_code;
 use crate::journal::Entry;
-use crate::notify::{Event, Kind, Remedy};
+use crate::notify::{Event, Kind, OutageTotals, Remedy};
 
 /// Returns the mode of the incident's cluster, or the default mode if there is no incident.
 pub(super) fn mode_of(incident: Option<&Incident>, policy: &Policy) -> Mode {
@@ -28,6 +28,7 @@ pub(super) fn describe(
         Some(incident) if incident.closed.is_none() => choose_remedy(&entry, kind, incident),
         _ => None,
     };
+    let outages: Vec<_> = outages.into_iter().map(Into::into).collect();
     Event {
         id: entry.id,
         at: entry.at,
@@ -39,7 +40,8 @@ pub(super) fn describe(
         verdict: incident.map(|incident| incident.verdict),
         state: incident.map(Incident::state),
         remedy,
-        outages: outages.into_iter().map(Into::into).collect(),
+        outage_totals: OutageTotals::of(&outages),
+        outages,
         host: entry.host,
         message: entry.message,
     }

@@ -8,7 +8,7 @@ use ha_support::clock;
 use tokio::task::JoinSet;
 
 use crate::daemon::setup::Setup;
-use crate::notify::{Channel, Event, Kind, Notification};
+use crate::notify::{Channel, Event, Kind, Notification, OutageTotals};
 
 /// How long an outage lasts before it is notified. A failover of the database takes less time.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
@@ -89,6 +89,7 @@ fn event(kind: Kind, message: String, mode: Mode) -> Event {
         state: None,
         remedy: None,
         outages: Vec::new(),
+        outage_totals: OutageTotals::default(),
     }
 }
 

@@ -14,12 +14,12 @@ use super::cursor::{Cursor, kind_of};
 use super::event::{describe, mode_of};
 use crate::daemon::setup::Setup;
 use crate::journal::{Entry, Journal, JournalError, OutageFilter};
-use crate::notify::{Channel, Event, Kind};
+use crate::notify::{Channel, Event, Kind, fit_outages};
 
 /// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";
 
-/// Maximum number of events in one notification, about 150 kB. The rest go into the next notification.
+/// Maximum number of events in one notification, about 150 kB without their outages. The rest go into the next notification.
 pub(super) const EVENTS_MAX: usize = 500;
 
 /// The number of journal entries read per query.
@@ -87,22 +87,24 @@ impl Queue {
         // `sending_through` is set while a notification awaits a retry. The retry must have the same events, so it ends
         // at the same entry as the first attempt.
         let retry_end = next.sending_through.take();
-        loop {
+        'pages: loop {
             let page = self.reader.entries_after(next.after, PAGE_ENTRIES).await?;
             let is_last_page = page.len() < PAGE_ENTRIES as usize;
             for entry in page {
                 let is_beyond_retry = retry_end.is_some_and(|end| entry.id > end);
                 if is_beyond_retry || events.len() == EVENTS_MAX {
-                    return Ok((events, next));
+                    break 'pages;
                 }
                 if let Some(event) = self.advance(&mut next, entry).await? {
                     events.push(event);
                 }
             }
             if is_last_page {
-                return Ok((events, next));
+                break;
             }
         }
+        fit_outages(&mut events);
+        Ok((events, next))
     }
 
     /// Moves the cursor past an entry, and returns the entry's event if it must be sent.

@@ -192,3 +192,39 @@ async fn mass_outage_notifications_are_sent_in_batches() {
     let more = format!("And {} more", 500 - incidents(body).len());
     assert!(text(body).len() < 3600 && text(body).contains(&more));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notification_of_thousands_of_outages_fits_a_proxys_limit_and_has_their_totals() {
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
+    let (_smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let _decider = start(&site, &scratch, &both_channels(&site)).await;
+    let name = "\u{1}".repeat(255);
+    let insert = format!(
+        "INSERT INTO ha_outage WITH RECURSIVE k(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM k WHERE n < 4000) \
+         SELECT n, 'vm' || n, '{name}', 'shop', 'node', 'storage_lost', 0, 'ran_again', 80000000, 'node', n % 4 + 1, '' FROM k"
+    );
+    scratch.run(&insert).await;
+    append(
+        &scratch,
+        &[1, 2, 3, 4].map(|id| (id, "node", "closed", "cancelled: back")),
+    )
+    .await;
+
+    let body = &http.accepted(1)[0];
+    assert!(body.to_string().len() < 1 << 19);
+    let totals = json!({"outages": 1000, "ongoing": 0, "longest_seconds": 80.0});
+    assert_eq!(fields(body, &["/outage_totals"]), json!(vec![[totals]; 4]));
+    let events = body["events"].as_array().unwrap();
+    assert!(
+        events
+            .iter()
+            .all(|event| event["outages"][0]["project"] == "shop")
+    );
+    assert_contains(
+        text(body),
+        &[
+            "Outages of guests: 1000, the longest 80 s",
+            "compute-ha incidents 4",
+        ],
+    );
+}
