@@ -90,6 +90,22 @@ impl Database {
         with_reader!(self, |session| timeline::read(session, from, to, reporter))
     }
 
+    /// Returns the changes from which events are derived. Those of a single `reporter` get the gaps that other hosts had
+    /// at the same times, which show whether a collector was at fault.
+    pub async fn with_gaps_of_others(
+        &self,
+        changes: &[ChangeRow],
+        reporter: Option<&str>,
+    ) -> Result<Vec<ChangeRow>, StoreError> {
+        let mut all = changes.to_vec();
+        if reporter.is_some() {
+            all.extend(with_reader!(self, |session| timeline::gaps_of_others(
+                session, changes
+            ))?);
+        }
+        Ok(all)
+    }
+
     /// Nova notifications in a time range, newest first.
     pub async fn notifications(
         &self,

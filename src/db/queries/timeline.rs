@@ -20,6 +20,11 @@ const EDGES_PER_STATE: u32 = 32;
 /// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
 const LOSS_LOOKBACK_SECONDS: f64 = 604_800.0;
 
+/// How far apart the hosts' first readings after a collector's outage may arrive.
+const RETURN_SPREAD_MICROS: i64 = 60_000_000;
+
+const COLUMNS: &str = "since, observer, meter, resource_id, volume, before_volume, before_until";
+
 /// Reads the changes for a timeline, oldest first, optionally for one reporter.
 ///
 /// Within the range, the result contains newly appearing states and instance state changes. It omits unchanged values
@@ -50,18 +55,17 @@ pub(crate) async fn read(
         None => ("", values![]),
     };
     let rows = format!("FROM ha_change WHERE {of_reporter}since >= ? AND since < ?");
-    let columns = "since, observer, meter, resource_id, volume, before_volume, before_until";
     let newest_first = "since DESC, id DESC";
     // The limit for each state keeps one that flaps from crowding out the others.
     let nearest = |order: &str| {
         format!(
-            "SELECT {columns} FROM (SELECT id, {columns}, row_number() OVER (PARTITION BY observer, meter, resource_id \
+            "SELECT {COLUMNS} FROM (SELECT id, {COLUMNS}, row_number() OVER (PARTITION BY observer, meter, resource_id \
              ORDER BY {order}) AS nth {rows} AND ({is_edge})) AS edges WHERE nth <= {EDGES_PER_STATE} \
              ORDER BY {order} LIMIT {CHANGES_MAX}"
         )
     };
     let within = format!(
-        "SELECT {columns} {rows} AND ({is_new_state_or_instance_change} OR {is_edge}) \
+        "SELECT {COLUMNS} {rows} AND ({is_new_state_or_instance_change} OR {is_edge}) \
          ORDER BY {newest_first} LIMIT {CHANGES_MAX}"
     );
     let parameters = |from: UtcTime, until: i64| {
@@ -84,6 +88,29 @@ pub(crate) async fn read(
     changes.reverse();
     changes.extend(fetch(session, nearest("since, id"), parameters(to, i64::MAX)).await?);
     Ok(drop_changes_during_conflicts(changes))
+}
+
+/// Reads the other hosts' gaps in reporting that ended near one of the gaps among a single host's `changes`. They show
+/// whether a collector was at fault. A host without a gap costs no query.
+pub(crate) async fn gaps_of_others(
+    session: &mut DbSession,
+    changes: &[ChangeRow],
+) -> Result<Vec<ChangeRow>, StoreError> {
+    let gaps = changes
+        .iter()
+        .filter(|row| row.meter == "compute.heartbeat" && row.before.is_some());
+    let (Some(first), Some(last)) = (gaps.clone().next(), gaps.clone().next_back()) else {
+        return Ok(Vec::new());
+    };
+    let text = format!(
+        "SELECT {COLUMNS} FROM ha_change WHERE since >= ? AND since < ? AND meter = 'compute.heartbeat' AND observer <> ? \
+         ORDER BY since DESC, id DESC LIMIT {CHANGES_MAX}"
+    );
+    let from = first.since.unix_micros() - RETURN_SPREAD_MICROS;
+    let until = last.since.unix_micros() + RETURN_SPREAD_MICROS;
+    let mut rows = fetch(session, text, values![from, until, &first.reporter]).await?;
+    rows.reverse();
+    Ok(rows)
 }
 
 async fn fetch(

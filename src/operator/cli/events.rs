@@ -80,6 +80,7 @@ async fn read_events(
         None => None,
     };
     let changes = database.changes(range, host).await?;
+    let changes = database.with_gaps_of_others(&changes, host).await?;
     let notifications = database.notifications(range).await?;
     let language = Language::English;
     let mut events = ha_status::events(

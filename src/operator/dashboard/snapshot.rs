@@ -331,6 +331,7 @@ impl SnapshotCache {
         changes: &[ChangeRow],
     ) -> Result<Vec<Event>, Arc<str>> {
         let database = self.request_database().await?;
+        let changes = &describe_if_error(database.with_gaps_of_others(changes, host).await)?;
         let notifications = describe_if_error(database.notifications(range).await)?;
         let mut events = ha_status::events(
             language,

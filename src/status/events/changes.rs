@@ -85,6 +85,10 @@ pub fn events(
         problems.into_iter(),
         &known_hosts,
     );
+    // The changes may include other hosts' gaps, to tell a collector's outage from this host's silence.
+    if let Some(host) = host.map(printable) {
+        events.retain(|event| event.hosts.is_empty() || event.hosts.contains(&host));
+    }
     events.extend(omission(language, changes, notifications));
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));

@@ -1,9 +1,13 @@
 //! Tests the commands that concern many hosts at once.
 
+use std::io;
+use std::process::Command;
+
 use serde_json::json;
 
 use super::served::{decider_on, printed, run_on};
 use crate::decider::decide::evidence::fleet::{Fleet, GATEWAY};
+use crate::support::program;
 use crate::support::store::{Scratch, on_each_engine};
 
 fn words(line: &str) -> Vec<&str> {
@@ -15,6 +19,18 @@ fn attempt(scratch: &Scratch, line: &str) -> (Option<i32>, String) {
     let output = run_on(scratch, "compute-ha", &words(line));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code(), text)
+}
+
+/// Runs a `compute-ha` command whose reader has gone, as after `| head`.
+fn exit_code_if_unread(scratch: &Scratch, line: &str) -> Option<i32> {
+    let (reader, writer) = io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(program("compute-ha"));
+    command
+        .args(words(line))
+        .args(["--config-file", "/dev/null"]);
+    command.env("OS_DATABASE__CONNECTION", scratch.url.expose());
+    command.stdout(writer).status().unwrap().code()
 }
 
 on_each_engine! {
@@ -56,6 +72,45 @@ on_each_engine! {
             let list = printed(&fleet.scratch, &["maintenance"]);
             let hosts: Vec<_> = list.lines().filter_map(|line| line.split(' ').next()).collect();
             assert_eq!(hosts.join(" "), expected, "{line}");
+        }
+    }
+
+    async fn maintenance_changes_every_host_or_none_whoever_reads_its_output(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.run(2).await;
+        let line = "maintenance steady-1 steady-2 --until 1h --reason x";
+        fleet.scratch.refuse("INSERT", "ha_maintenance", "NEW.observer = 'steady-2' AND NEW.reason = 'refused'").await;
+        assert_eq!(attempt(&fleet.scratch, &line.replace(" x", " refused")).0, Some(1));
+        assert!(printed(&fleet.scratch, &["maintenance"]).starts_with("No"));
+
+        assert_eq!(exit_code_if_unread(&fleet.scratch, line), Some(0));
+        assert_eq!(printed(&fleet.scratch, &["maintenance"]).lines().count(), 2);
+    }
+
+    async fn problems_set_the_exit_code_even_if_nobody_reads_them(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.node("cut").set("storage_connectivity", "cut", 0.0, json!({}));
+        fleet.run(4).await;
+        assert_eq!(exit_code_if_unread(&fleet.scratch, "status --problems"), Some(3));
+    }
+
+    async fn events_of_one_host_blame_the_collector_for_a_gap_of_all_hosts(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.node("third");
+        fleet.run(5).await;
+        fleet.has_collector = false;
+        fleet.run(20).await;
+        fleet.has_collector = true;
+        fleet.run(5).await;
+        let away = fleet.agents.remove("third").unwrap();
+        fleet.run(20).await;
+        fleet.agents.insert("third".to_owned(), away);
+        fleet.run(5).await;
+
+        for (host, own_gaps) in [("steady-1", 0), ("third", 1)] {
+            let text = printed(&fleet.scratch, &["events", "--host", host, "--format", "json"]);
+            let found = ["the collector or its network", "stopped reporting"].map(|words| text.matches(words).count());
+            assert_eq!(found, [1, own_gaps], "{text}");
         }
     }
 
