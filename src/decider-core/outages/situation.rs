@@ -83,8 +83,12 @@ impl Situation {
     }
 
     /// Returns the host's name in Nova, if this is a good time to ask Nova about its instances.
-    pub fn nova_host(&self, host: &str) -> Option<&str> {
-        self.hosts.get(host)?.nova_host.as_deref()
+    pub fn nova_host<'a>(&'a self, host: &'a str) -> Option<&'a str> {
+        match self.hosts.get(host) {
+            Some(condition) => condition.nova_host.as_deref(),
+            // The host has been removed, but Nova still knows what has become of its instances.
+            None => Some(host),
+        }
     }
 
     /// Returns the guest's host, if the report shows that the guest works there now.
@@ -96,12 +100,15 @@ impl Situation {
     /// Returns when the guest has begun to work again, according to one report.
     fn resumed_at(&self, outage: &Outage, guest: &Guest) -> Option<UtcTime> {
         let host = self.working_host(guest)?;
-        if guest.since > outage.started_at {
+        // A guest that is resumed or restarted where it has lost its storage works only once that is back.
+        let awaits_storage = outage.cause == OutageCause::StorageLost && guest.host == outage.host;
+        if guest.since > outage.started_at && !awaits_storage {
             return Some(guest.since);
         }
-        // Its QEMU has kept running, so it has worked since its host reached the storage again.
         match host.storage {
-            Storage::Reachable { since } if since > outage.started_at => Some(since),
+            Storage::Reachable { since } if since > outage.started_at => {
+                Some(since.max(guest.since))
+            }
             Storage::Unknown if outage.cause == OutageCause::StorageLost => None,
             _ => Some(self.now),
         }
@@ -117,10 +124,8 @@ impl Condition {
         let has_lost_storage = matches!(host.storage, Storage::Lost { .. });
         let is_evacuating = failure
             .is_some_and(|incident| (Phase::Fencing..Phase::Evacuated).contains(&incident.phase));
-        let nova_host = match service {
-            Some(service) if !has_lost_storage && !is_evacuating => Some(service.host.clone()),
-            _ => None,
-        };
+        let name_in_nova = service.map_or(name, |service| &service.host);
+        let nova_host = (!has_lost_storage && !is_evacuating).then(|| name_in_nova.to_owned());
         Condition {
             storage: host.storage,
             storage_loss: has_lost_storage.then(|| Box::new(host.clone())),

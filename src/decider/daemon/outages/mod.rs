@@ -29,7 +29,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause between two passes.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// After a slow pass, the pause is this multiple of its duration, so that a mass outage leaves the database to the
+/// After a slow pass, the pause is this multiple of its time in the database, so that a mass outage leaves the database to the
 /// failovers.
 const PAUSE_FACTOR: u32 = 5;
 
@@ -40,8 +40,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Schedule {
     watch: SignWatch,
     look_due: Instant,
-    /// The signs that have appeared since the latest pass began.
-    signs: Vec<Sign>,
+    /// The signs that have appeared since the latest pass began, each with the situation at that time.
+    signs: Vec<(Sign, Arc<Situation>)>,
     /// The recorder between two passes. It is None before the first one, and while `pass` has it.
     recorder: Option<Recorder>,
     /// The running pass, which returns the recorder and when the next pass is due.
@@ -79,7 +79,13 @@ impl Schedule {
             return Ok(());
         }
         self.look_due = now + LOOK_INTERVAL;
-        self.signs.extend(self.watch.new_signs(state, facts));
+        let new_signs = self.watch.new_signs(state, facts);
+        if !new_signs.is_empty() {
+            let situation = Arc::new(Situation::take(&setup.policy, state, facts));
+            let signs = new_signs.into_iter();
+            self.signs
+                .extend(signs.map(|sign| (sign, Arc::clone(&situation))));
+        }
 
         if let Some(Ok((recorder, due))) = self.pass.try_join_next() {
             self.recorder = Some(recorder);
@@ -104,7 +110,8 @@ impl Schedule {
                 let error = Chain(&error);
                 tracing::warn!(suppressed, "failed to record outages: {error}; retrying");
             }
-            let pause = ((clock::now() - now) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            let in_database = (clock::now() - now).saturating_sub(recorder.take_time_in_nova());
+            let pause = (in_database * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
             (recorder, clock::now() + pause)
         });
         Ok(())

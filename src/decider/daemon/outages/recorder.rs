@@ -3,12 +3,14 @@
 //! Each pass starts from the stored outages, so a pass that has failed, or a new leader, only has to repeat it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ha_db::{Database, StoreError};
 use ha_decider_core::outages::{Outage, OutageState, Scope, Sign, Situation};
 use ha_decider_core::{Failure, Guest, Server};
 use ha_model::{Secret, UtcTime};
+use ha_support::clock;
 use ha_support::log::Chain;
 
 use super::derivation;
@@ -23,6 +25,9 @@ const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long Nova may delay the next pass.
 const OWNER_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Signs, each with the situation in which it appeared. The storage may be back by the time that a pass follows one.
+type Signs = BTreeMap<Sign, Arc<Situation>>;
+
 /// What a leader's passes share.
 pub(super) struct Recorder {
     /// Connections of its own, so that no step waits for them.
@@ -30,7 +35,9 @@ pub(super) struct Recorder {
     journal: Journal,
     token: u64,
     /// The signs whose outages are not stored yet.
-    signs: BTreeSet<Sign>,
+    signs: Signs,
+    /// How long passes have waited for Nova.
+    time_in_nova: Duration,
     /// False once a pass has left no outage open.
     may_have_open_outages: bool,
     /// The newest incident from before this term; None once no stored incident is left to derive outages from.
@@ -51,15 +58,21 @@ impl Recorder {
             database: Database::new(connection, is_database_written)?,
             journal: leader.sibling(connection)?,
             token,
-            signs: BTreeSet::new(),
+            signs: Signs::new(),
+            time_in_nova: Duration::ZERO,
             may_have_open_outages: true,
             derive_through: Some(last_incident),
             owners_checked_at: BTreeMap::new(),
         })
     }
 
-    pub(super) fn add_signs(&mut self, signs: impl Iterator<Item = Sign>) {
+    pub(super) fn add_signs(&mut self, signs: impl Iterator<Item = (Sign, Arc<Situation>)>) {
         self.signs.extend(signs);
+    }
+
+    /// Returns how long passes have waited for Nova since the last call.
+    pub(super) fn take_time_in_nova(&mut self) -> Duration {
+        std::mem::take(&mut self.time_in_nova)
     }
 
     /// Whether a pass would have nothing to do.
@@ -74,7 +87,7 @@ impl Recorder {
     ) -> Result<(), JournalError> {
         self.may_have_open_outages = true;
         let stored = self.journal.open_outages().await?;
-        let (new, waiting) = self.follow_signs(situation, &stored).await?;
+        let (new, waiting) = self.follow_signs(&stored).await?;
         let mut open = self.advance(situation, stored, new).await?;
         self.signs = waiting;
         self.may_have_open_outages = !open.is_empty();
@@ -98,20 +111,16 @@ impl Recorder {
     }
 
     /// Returns the outages that the signs open, and the signs that have to wait for a host's list of guests.
-    async fn follow_signs(
-        &self,
-        situation: &Situation,
-        open: &[Outage],
-    ) -> Result<(Vec<Outage>, BTreeSet<Sign>), JournalError> {
+    async fn follow_signs(&self, open: &[Outage]) -> Result<(Vec<Outage>, Signs), JournalError> {
         let mut found = Vec::new();
-        let mut waiting = BTreeSet::new();
-        for sign in &self.signs {
+        let mut waiting = Signs::new();
+        for (sign, situation) in &self.signs {
             match self.guests_of(sign, situation).await? {
                 Some(guests) => found.extend(guests.iter().map(|(instance, since)| {
                     Outage::new(instance, &sign.host, sign.cause, *since)
                 })),
                 None => {
-                    waiting.insert(sign.clone());
+                    waiting.insert(sign.clone(), Arc::clone(situation));
                 }
             }
         }
@@ -224,13 +233,16 @@ impl Recorder {
         let Some((_, host, nova_host)) = due_hosts.min() else {
             return Ok(());
         };
-        let host = host.clone();
+        let (host, nova_host) = (host.clone(), nova_host.to_owned());
         self.owners_checked_at.insert(host.clone(), now);
         open.retain(|outage| outage.host == host);
 
         let instances = instances_of(&open);
-        let read = read_servers(nova, nova_host, &instances);
-        let servers = match tokio::time::timeout(OWNER_CHECK_TIMEOUT, read).await {
+        let read = read_servers(nova, &nova_host, &instances);
+        let asked_at = clock::now();
+        let answer = tokio::time::timeout(OWNER_CHECK_TIMEOUT, read).await;
+        self.time_in_nova += clock::now() - asked_at;
+        let servers = match answer {
             Ok(Ok(servers)) => servers,
             // The decider reports an unavailable Nova elsewhere, and the check is repeated.
             Ok(Err(failure)) => {
