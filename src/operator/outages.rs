@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider::journal::{Journal, JournalError, OutageFilter};
 use ha_decider_core::outages::Outage;
-use ha_model::{UtcTime, as_text, parse_time_range};
+use ha_model::{Name, UtcTime, as_text, parse_time_range};
 use ha_status::query::{Answer, Column, Format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub(crate) struct OutageQuery {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) until: Option<String>,
 
-    /// Only the instance with this UUID, or those with this name
+    /// Only the instance with this UUID or its first eight characters, or those with this name
     #[arg(long)]
     pub(crate) instance: Option<String>,
 
@@ -136,6 +136,9 @@ impl OutageQuery {
             limit: OUTAGES_MAX + 1,
         };
         let outages = journal.outages(filter).await?;
+        if outages.is_empty() {
+            refuse_unknown_names(journal, filter).await?;
+        }
         if outages.len() > OUTAGES_MAX as usize {
             return Err(ReportError::InvalidQuery(format!(
                 "more than {OUTAGES_MAX} outages match; choose a shorter period or one project"
@@ -143,6 +146,28 @@ impl OutageQuery {
         }
         Ok(OutageReport::new(outages, since, filter.until, now))
     }
+}
+
+/// Fails if the filter names something unknown, so that a typing error does not look like a guest that never failed.
+async fn refuse_unknown_names(
+    journal: &Journal,
+    filter: OutageFilter<'_>,
+) -> Result<(), ReportError> {
+    let why = if let Some(instance) = filter.instance
+        && !journal.knows_instance(instance).await?
+    {
+        format!("unknown instance {}; give its name or UUID", Name(instance))
+    } else if let Some(project) = filter.project
+        && !journal.knows_project(project).await?
+    {
+        format!(
+            "unknown project {}; give the ID of one that has instances",
+            Name(project)
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ReportError::InvalidQuery(why))
 }
 
 /// A parameter's value, unless it is blank, as a form's empty field is.

@@ -55,7 +55,7 @@ pub use self::duplicates::duplicates;
 pub use self::guests::{complete_polls, guest_list, guests};
 pub use self::host::Topology;
 use self::late::LateHosts;
-pub use self::outages::{labels, stopped_by_reboot};
+pub use self::outages::{Label, labels, stopped_by_reboot};
 pub use self::trouble::guest_trouble;
 
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new

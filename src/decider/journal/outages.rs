@@ -12,6 +12,7 @@ use sqlx::AssertSqlSafe;
 use super::columns::{name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
+use crate::evidence::Label;
 
 const OUTAGES: SqlTable = table(
     "ha_outage",
@@ -32,13 +33,22 @@ const BATCH_ROWS_MAX: usize = 500;
 pub struct OutageFilter<'a> {
     pub since: UtcTime,
     pub until: UtcTime,
-    /// An instance's UUID or name.
+    /// An instance's UUID, short ID or name.
     pub instance: Option<&'a str>,
     pub project: Option<&'a str>,
     /// The host on which the guest stopped working.
     pub host: Option<&'a str>,
     /// The maximum number to return; the newest are kept.
     pub limit: u32,
+}
+
+/// The condition that a column has a UUID, or one that begins with a short ID. It takes [`id_values`].
+fn has_id(column: &str) -> String {
+    format!("({column} = ? OR substr({column}, 1, 8) = ?)")
+}
+
+fn id_values(id: &str) -> Vec<SqlValue> {
+    values![id.to_ascii_lowercase(), id.to_ascii_lowercase()]
 }
 
 impl Journal {
@@ -76,8 +86,8 @@ impl Journal {
             format!("{SELECT} WHERE (ended_at IS NULL OR ended_at >= ?) AND started_at <= ?");
         let mut values = values![filter.since.unix_micros(), filter.until.unix_micros()];
         if let Some(instance) = filter.instance {
-            text += " AND (instance = ? OR name = ?)";
-            values.extend(values![instance.to_ascii_lowercase(), instance]);
+            text += &format!(" AND ({} OR name = ?)", has_id("instance"));
+            values.extend(id_values(instance).into_iter().chain(values![instance]));
         }
         for (column, wanted) in [("project", filter.project), ("host", filter.host)] {
             if let Some(wanted) = wanted {
@@ -99,6 +109,57 @@ impl Journal {
             list.join(", ")
         );
         self.read_outages(text, vec![]).await
+    }
+
+    /// Whether an outage or an agent knows an instance with this UUID, short ID or name.
+    pub async fn knows_instance(&self, instance: &str) -> Result<bool, JournalError> {
+        let in_outages = format!(
+            "SELECT id FROM ha_outage WHERE {} OR name = ?",
+            has_id("instance")
+        );
+        let in_reports = format!(
+            "SELECT 1 FROM ha_present WHERE meter = 'instance.state' AND {}",
+            has_id("resource")
+        );
+        let values = id_values(instance);
+        Ok(self.has_row(&in_reports, values.clone()).await?
+            || self
+                .has_row(&in_outages, [values, values![instance]].concat())
+                .await?
+            || self
+                .labels_with(instance)
+                .await?
+                .any(|label| label.name == instance))
+    }
+
+    /// Whether an outage or an agent knows an instance of this project.
+    pub async fn knows_project(&self, project: &str) -> Result<bool, JournalError> {
+        let in_outages = "SELECT id FROM ha_outage WHERE project = ?";
+        Ok(self.has_row(in_outages, values![project]).await?
+            || self
+                .labels_with(project)
+                .await?
+                .any(|label| label.project == project))
+    }
+
+    async fn has_row(&self, select: &str, values: Vec<SqlValue>) -> Result<bool, JournalError> {
+        let text = AssertSqlSafe(format!("{select} LIMIT 1"));
+        let rows: Vec<i64> = query!(self.reader, |session| {
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
+        })?;
+        Ok(!rows.is_empty())
+    }
+
+    /// Returns the labels of the reported instances that have this text as some value of their metadata.
+    async fn labels_with(&self, value: &str) -> Result<impl Iterator<Item = Label>, JournalError> {
+        let text = "SELECT metadata FROM ha_present WHERE meter = 'instance.state' AND instr(metadata, ?) > 0";
+        let values = values![serde_json::Value::from(value).to_string()];
+        let rows: Vec<String> = query!(self.reader, |session| {
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
+        })?;
+        Ok(rows
+            .into_iter()
+            .filter_map(|metadata| serde_json::from_str(&metadata).ok()))
     }
 
     /// Returns when the latest ended outage of each of these instances has ended.

@@ -50,7 +50,7 @@ async fn read(
     params(OutageQuery, FormatQuery),
     responses(
         (status = 200, content((OutageReport = "application/json"), (String = "text/csv"))),
-        (status = 400, description = "Invalid time or format, or too many outages"),
+        (status = 400, description = "Invalid time or format, unknown instance or project, or too many outages"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]

@@ -6,4 +6,4 @@ pub(crate) mod decide;
 mod failover;
 pub(crate) mod journal;
 mod notify;
-mod openstack;
+pub(crate) mod openstack;

@@ -8,12 +8,15 @@ use ha_decider_core::{
 use serde_json::{Value as Json, json};
 use tokio::task::block_in_place;
 
-use super::served::{Served, decider_on, printed};
+use super::served::{Served, decider_on, printed, run_on};
 use crate::decider::decide::evidence::fleet::{Fleet, at};
+use crate::decider::openstack::quick::faults::{cloud, server};
+use crate::support::openstack::Response;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::wait_until;
+use crate::support::{wait_until, write_private};
 
 const RUNNING: f64 = 1.0;
+const PAUSED: f64 = 3.0;
 const SHUTOFF: f64 = 5.0;
 
 fn report(fleet: &mut Fleet, host: &str, guest: &str, state: f64, disk: &str) {
@@ -150,6 +153,25 @@ on_each_engine! {
         assert!(remaining.contains("only observed"), "{remaining}");
     }
 
+    async fn a_guest_that_is_resumed_without_its_storage_stays_down_until_that_returns(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.node("n1");
+        report(&mut fleet, "n1", "web", RUNNING, "rbd:vms");
+        fleet.run(3).await;
+        let directory = tempfile::tempdir().unwrap();
+        let _decider = decider_on(&fleet.scratch, directory.path());
+        fleet.agent("n1").set("storage_connectivity", "n1", 0.0, json!({}));
+        fleet.run(15).await;
+        wait_for_outages(&fleet.scratch, &json!([["web", "storage_lost", "down", 14.0]]));
+        for state in [PAUSED, RUNNING] {
+            report(&mut fleet, "n1", "web", state, "rbd:vms");
+            fleet.run(10).await;
+        }
+        fleet.node("n1");
+        fleet.run(3).await;
+        wait_for_outages(&fleet.scratch, &json!([["web", "storage_lost", "ran_again", 35.0]]));
+    }
+
     async fn the_outages_of_stored_incidents_are_derived_once(scratch: Scratch) {
         let mut fleet = Fleet::new(scratch, "").await;
         fleet.run(1).await;
@@ -161,6 +183,47 @@ on_each_engine! {
         let _decider = decider_on(&fleet.scratch, directory.path());
         wait_for_outages(&fleet.scratch, &json!([["moved", "host_failed", "ran_again", 20.0]]));
         assert_eq!(query(&fleet.scratch, "incidents 1")["incident"]["instances"][0]["downtime_seconds"], 20.0);
+    }
+
+    async fn a_filter_takes_a_short_id_and_refuses_what_nobody_knows(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        let [failed, idle] = ["0a1b2c3d", "9f8e7d6c"].map(|short| format!("{short}-0000-4000-8000-000000000001"));
+        report(&mut fleet, "steady-1", &idle, RUNNING, "rbd:vms");
+        fleet.run(1).await;
+        store(&fleet.scratch, vec![], &[ended(&failed, "blog", -500, -400)]).await;
+        let count = |filter: &str| query(&fleet.scratch, &format!("outages {filter}"))["total"]["outages"].take();
+        assert_eq!(count("--instance 0A1B2C3D"), 1);
+        // An earlier outage or an agent shows that these exist.
+        for filter in ["--since 1s --project blog", "--project shop", "--instance 9f8e7d6c", &format!("--instance ={idle}")] {
+            assert_eq!(count(filter), 0, "{filter}");
+        }
+
+        let served = Served::start(&fleet.scratch.url);
+        for (option, value) in [("project", "shpo"), ("project", "rbd:vms"), ("instance", "shop"), ("instance", "9f8e"), ("instance", "'")] {
+            let output = run_on(&fleet.scratch, "compute-ha", &["outages", &format!("--{option}"), value]);
+            let text = String::from_utf8(output.stderr).unwrap();
+            assert!(output.status.code() == Some(1) && text.contains(&format!("unknown {option}")), "{value}: {text}");
+            served.shows(&format!("/outages?{option}={value}"), &[&format!("unknown {option}")]);
+        }
+    }
+
+    async fn the_outage_of_a_removed_host_ends_when_its_instance_is_deleted(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.run(1).await;
+        let id = "0a1b2c3d-0000-4000-8000-000000000001";
+        store(&fleet.scratch, vec![], &[Outage::new(id, "removed", OutageCause::HostFailed, at(-99))]).await;
+        let nova = server(None, 59, |request| {
+            if request.head.contains("/servers/0a1b") {
+                Response::json(404, "", &json!({"itemNotFound": {"message": "Instance could not be found."}}))
+            } else {
+                Response::json(200, "", &json!({"servers": [], "migrations": [], "services": []}))
+            }
+        });
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("decider")).unwrap();
+        write_private(&directory.path().join("decider/clouds.yaml"), cloud(&nova));
+        let _decider = decider_on(&fleet.scratch, directory.path());
+        wait_for_outages(&fleet.scratch, &json!([[id, "host_failed", "deleted", 100.0]]));
     }
 
     async fn a_report_selects_outages_and_counts_only_their_time_in_the_period(scratch: Scratch) {
@@ -176,7 +239,6 @@ on_each_engine! {
             ("project", "blog", 1, 300.0),
             ("instance", "A", 2, 110.0),
             ("instance", "=b", 1, 300.0),
-            ("instance", "'", 0, 0.0),
         ] {
             let report = query(&fleet.scratch, &format!("outages --{option} {value}"));
             assert_eq!((&report["total"]["outages"], &report["total"]["seconds"]), (&json!(count), &json!(seconds)), "{option} {value}");

@@ -4,9 +4,9 @@ mod contract;
 mod failover;
 mod queued;
 
-mod quick {
+pub(crate) mod quick {
     mod clouds;
-    pub(super) mod faults;
+    pub(crate) mod faults;
     mod listings;
     mod masakari;
 }
