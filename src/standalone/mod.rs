@@ -245,7 +245,7 @@ async fn show_status(settings: &Settings, footer: String, is_terminal: bool) -> 
 
 /// Writes to stdout on a blocking thread, so that a stalled reader blocks only the display.
 async fn write_to_stdout(text: String) -> Result<(), DaemonError> {
-    tokio::task::spawn_blocking(move || output::write(&text))
+    tokio::task::spawn_blocking(move || output::stream(&text))
         .await
         .map_err(|error| DaemonError::failed("writing to stdout", error))?
 }

@@ -99,7 +99,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                     as_typed => as_typed.clone(),
                 };
                 let need = describe_need(settings, *number, host.as_deref()).await;
-                let objection = need.as_deref().filter(|_| !force);
+                let objection = if *force { None } else { need.as_deref() };
                 retire_key(settings, path, *number, host.as_deref(), objection)?;
                 match need {
                     Some(need) => output::print_line!(

@@ -108,11 +108,15 @@ pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonErro
         })
         .await?;
         log(settings, || {
-            for Outcome { host, message, .. } in outcomes.iter().filter(|it| it.is_changed) {
+            for Outcome { host, message, .. } in
+                outcomes.iter().filter(|outcome| outcome.is_changed)
+            {
                 tracing::warn!(host, user = operator(settings), "{message}");
             }
         })?;
-        let lines = outcomes.iter().map(|it| format!("{}\n", it.message));
+        let lines = outcomes
+            .iter()
+            .map(|outcome| format!("{}\n", outcome.message));
         output::write(&String::from_iter(lines))
     })
 }
@@ -189,7 +193,8 @@ async fn change_maintenance(
     let period = requested_period(settings, args, database.now().await?)?;
     let (changed, new_state) = if let Some(period) = period {
         database.start_maintenance(hosts, &period).await?;
-        let (until, reason) = (period.until.to_second_text(), printable(&period.reason));
+        let until = period.until.to_second_text();
+        let reason = printable(&period.reason);
         (
             hosts.to_vec(),
             format!("in maintenance until {until} UTC: {reason}"),

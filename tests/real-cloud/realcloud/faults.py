@@ -132,5 +132,5 @@ def reconnect(lab: Lab, node: str) -> None:
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
-    for fault in [power_loss, power_cord, switched_off, reset, storage_cut, management_cut, isolate, hang, freeze, panic,
-                  bmc_loss, qemu_crash, daemons_hang, mount_loss]}
+    for fault in [power_loss, power_cord, switched_off, reset, storage_cut, management_cut, isolate, hang, freeze,
+                  panic, bmc_loss, qemu_crash, daemons_hang, mount_loss]}

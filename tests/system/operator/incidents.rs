@@ -203,7 +203,8 @@ on_each_engine! {
             "200:/v1/incidents/1",
             "400:/v1/incidents/one",
             "404:/v1/incidents/18446744073709551615",
-            "200:/v1/outages?project=demo",
+            "200:/v1/outages",
+            "400:/v1/outages?project=nobody",
             "400:/v1/outages?since=never",
             "200:/v1/coverage",
         ]);

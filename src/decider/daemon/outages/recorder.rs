@@ -233,7 +233,8 @@ impl Recorder {
         let Some((_, host, nova_host)) = due_hosts.min() else {
             return Ok(());
         };
-        let (host, nova_host) = (host.clone(), nova_host.to_owned());
+        let host = host.clone();
+        let nova_host = nova_host.to_owned();
         self.owners_checked_at.insert(host.clone(), now);
         open.retain(|outage| outage.host == host);
 
