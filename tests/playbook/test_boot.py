@@ -118,8 +118,8 @@ class Boot(PlayTest):
         self.deploy(ceilometer_ha_mode="observe")
 
         check = {"ceilometer_ha_tokens": {"directories": ["/etc/kolla/nova-api", "/etc/kolla/absent"]}}
-        self.write("deploy.yml", json.dumps([{"hosts": "on", "gather_facts": False,
-                                              "tasks": [role_tasks("check_boot", ceilometer_ha_mode="observe"), check]}]))
+        tasks = [role_tasks("check_boot", ceilometer_ha_mode="observe"), check]
+        self.write("deploy.yml", json.dumps([{"hosts": "on", "gather_facts": False, "tasks": tasks}]))
         self.write("etc/kolla/nova-api/nova.conf", TOKENS.replace("true", "False"))
         self.assertIn("according to /etc/kolla/nova-api/nova.conf", self.play({"kolla_action": "deploy"}, code=2))
         self.write("etc/kolla/nova-api/nova.conf.d/tokens.conf", TOKENS)

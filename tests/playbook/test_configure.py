@@ -64,3 +64,13 @@ class Configure(PlayTest):
         self.assertEqual((installed / "east.conf").read_text().split()[-4:], ["[global]", "mon_host", "=", "192.0.2.8"])
         self.deploy("node", "configure")
         self.assertEqual([it.name for it in installed.iterdir()], ["own.conf"])
+
+    def test_the_agent_is_restarted_when_novas_configuration_has_changed(self) -> None:
+        self.write("etc/nova/nova.conf", "")
+        start = {"ceilometer_ha_units": {"names": ["ceilometer-polling-ha", "compute-ha"],
+                                         "nova_files": ["/etc/nova/nova.conf"]}}
+        tasks = [start, start, {"command": "touch /etc/nova/nova.conf"}, start]
+        self.write("deploy.yml", json.dumps([{"hosts": "node", "gather_facts": False, "tasks": tasks}]))
+        self.play({})
+        restarted = re.findall(r"restart (\S+)", (self.directory / "systemctl.log").read_text())
+        self.assertEqual(restarted, ["ceilometer-polling-ha", "compute-ha", "ceilometer-polling-ha"])

@@ -139,7 +139,8 @@ def foreign_domain_obstacles(directory: Path, patterns: list[str]) -> list[str]:
 
 
 def report(module: AnsibleModule) -> dict[str, Any]:
-    options, obstacles = read_nova(module.params["named_nova_files"], module.params["usual_nova_files"])
+    named, usual = module.params["named_nova_files"], module.params["usual_nova_files"]
+    options, obstacles = read_nova(named, usual)
     name_template, _ = options.get("DEFAULT.instance_name_template", ("instance-%08x", ""))
     patterns = domain_patterns(name_template)
     volumes, volumes_directory = module.params["volumes"], module.params["volumes_directory"]
@@ -150,6 +151,7 @@ def report(module: AnsibleModule) -> dict[str, Any]:
         guests_files = [GUESTS_FILES[0] if Path("/etc/debian_version").exists() else GUESTS_FILES[1]]
     return {
         "obstacles": obstacles + foreign_domain_obstacles(libvirt_directory, patterns),
+        "nova_files": nova_files(named, usual),
         "libvirt_directory": str(libvirt_directory),
         "domain_patterns": patterns,
         "guests_files": guests_files,

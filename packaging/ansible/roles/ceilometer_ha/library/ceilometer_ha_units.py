@@ -19,14 +19,18 @@ INPUTS = {"ceilometer-polling-ha": ["pipeline_ha.yaml", "host_key", "ceph", "cep
 RELOADED = {"fence_devices.yaml", "nova_transport_url", "stop"}
 
 
-def changed_files(unit: str, stamp: Path) -> set[str]:
+def changed_files(unit: str, stamp: Path, nova_files: list[str]) -> set[str]:
     started = stamp.stat().st_mtime_ns if stamp.exists() else 0
     paths = [it for pattern in [*COMMON_INPUTS, *INPUTS.get(unit, [])] for it in ETC.glob(pattern)]
+    # The agent's unit copies Nova's options only when it starts.
+    if unit == "ceilometer-polling-ha":
+        paths += [path for path in map(Path, nova_files) if path.exists()]
     return {it.name for it in paths if it.lstat().st_mtime_ns > started}
 
 
 def main() -> None:
-    module = AnsibleModule({"names": {"type": "list", "elements": "str", "required": True}})
+    module = AnsibleModule({"names": {"type": "list", "elements": "str", "required": True},
+                            "nova_files": {"type": "list", "elements": "str", "default": []}})
     done = []
 
     def holds(question: str, unit: str) -> bool:
@@ -41,7 +45,7 @@ def main() -> None:
     if not all(it.exists() for it in stamps.values()):
         systemctl("daemon-reload")
     for unit, stamp in stamps.items():
-        changed = changed_files(unit, stamp)
+        changed = changed_files(unit, stamp, module.params["nova_files"])
         if not holds("is-enabled", unit):
             systemctl("enable", unit)
         if changed - RELOADED or not holds("is-active", unit):

@@ -21,12 +21,28 @@
   when: ceilometer_ha_purge | bool
 
 # With RPM, their state and logs stay.
-- name: Remove the programs' users
-  ansible.builtin.user:
-    name: "{{ item }}"
-    state: absent
-  loop: [compute-ha-decider, ceilometer-ha]
+- name: Remove the programs' users and groups
   when: ceilometer_ha_purge | bool and ansible_facts.os_family == 'Debian'
+  block:
+    - name: Remove the users
+      ansible.builtin.user:
+        name: "{{ item }}"
+        state: absent
+      loop: [compute-ha-decider, ceilometer-ha]
+
+    - name: Look for the group that they share with Ceilometer
+      ansible.builtin.command: getent group ceilometer
+      register: ceilometer_ha_group
+      changed_when: false
+      failed_when: false
+
+    # The exit code 8 means that it is the primary group of a user, such as Ceilometer's.
+    - name: Remove that group, unless someone else has it
+      ansible.builtin.command: groupdel ceilometer
+      register: ceilometer_ha_group_removal
+      changed_when: ceilometer_ha_group_removal.rc == 0
+      failed_when: ceilometer_ha_group_removal.rc not in [0, 8]
+      when: ceilometer_ha_group.stdout is search(':$')
 
 - name: Remove the cached package files
   ansible.builtin.file:

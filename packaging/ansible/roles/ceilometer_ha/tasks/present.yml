@@ -52,6 +52,7 @@
 - name: Start the services
   ceilometer_ha_units:
     names: "{{ ceilometer_ha_units }}"
+    nova_files: "{{ ceilometer_ha_boot.nova_files | default([]) }}"
 
 - name: Check that the collector is ready
   ansible.builtin.uri:
