@@ -1,5 +1,6 @@
 //! Runs the playbook on a cloud with kolla-ansible's settings. Needs `make release`.
 
+mod footprint;
 mod hung;
 mod quick_start;
 mod routine;
@@ -94,6 +95,22 @@ fn keep_binary_log(lab: &Lab, days: u32) {
         "sed --in-place 's/^expire_logs_days.*/expire_logs_days = {days}/' /etc/kolla/mariadb/galera.cnf"
     );
     lab.run(&["ssh", "ctl-1", &edit]);
+}
+
+/// Sets the options that kolla-ansible merges from this file of `/etc/kolla/config`, and applies them.
+fn override_options(lab: &Lab, file: &str, text: &str) {
+    fs::write(lab.kolla(&format!("config/{file}")), text).unwrap();
+    lab.run(&["reconfigure"]);
+}
+
+/// Makes the one change that the playbook demands of a default cloud before it leaves `observe` mode.
+fn sync_commits(lab: &Lab) {
+    override_options(
+        lab,
+        "galera.cnf",
+        "[mysqld]\ninnodb_flush_log_at_trx_commit = 1\n",
+    );
+    keep_binary_log(lab, 1);
 }
 
 fn host_of(lab: &Lab, instance: &str) -> String {

@@ -19,11 +19,11 @@ fn prepare() -> (Lab, String) {
     let [web] = lab.boot(["web:node-1:port,boot-volume,swap"]);
     fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), BMCS).unwrap();
     set_globals(&lab, &json!({"ceilometer_ha_mode": "auto"}));
-    keep_binary_log(&lab, 1);
+    sync_commits(&lab);
     (lab, web)
 }
 
-fn create_ceph_key(lab: &Lab) {
+pub(super) fn create_ceph_key(lab: &Lab) {
     let create = "on ceph-1 ceph auth get-or-create client.compute-ha";
     let keyring = lab.run(&Vec::from_iter(create.split(' ')));
     let path = lab.kolla("config/ceilometer-ha/ceph.client.compute-ha.keyring");

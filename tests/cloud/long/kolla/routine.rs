@@ -21,7 +21,7 @@ fn routine_tasks_work_while_a_node_and_a_controller_are_off() {
     )
     .unwrap();
     list_bmcs(&lab, &BMCS.replace("203.0.113.23,fencer,fencer,3\n", ""));
-    keep_binary_log(&lab, 1);
+    sync_commits(&lab);
     install_latest_release(&lab);
 
     // OpenStack keeps running on the machine around this host.
