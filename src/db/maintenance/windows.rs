@@ -29,7 +29,8 @@ impl Transaction {
                 ("set_by", (&window.set_by).into()),
             ]
         });
-        self.session.put(&WINDOWS, Vec::from_iter(rows)).await?;
+        let rows: Vec<_> = rows.collect();
+        self.session.put(&WINDOWS, rows).await?;
         Ok(())
     }
 

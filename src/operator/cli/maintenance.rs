@@ -101,7 +101,7 @@ pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonErro
             let check = refuse_drained_hosts(settings, &hosts).await;
             check.map_err(|why| DaemonError::failed(what, why))?;
         }
-        let hosts = Vec::from_iter(hosts);
+        let hosts: Vec<String> = hosts.into_iter().collect();
         let database = Database::open(&settings.database.connection);
         let outcomes = with_database(what, database, async |database| {
             change_maintenance(database, settings, &hosts, args).await
@@ -117,7 +117,7 @@ pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonErro
         let lines = outcomes
             .iter()
             .map(|outcome| format!("{}\n", outcome.message));
-        output::write(&String::from_iter(lines))
+        output::write(&lines.collect::<String>())
     })
 }
 

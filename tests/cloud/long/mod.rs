@@ -20,6 +20,7 @@ mod lost_evacuations;
 mod masakari;
 mod moved_volumes;
 mod old_credential;
+mod one_target;
 mod operations;
 mod outages;
 mod outlets;
