@@ -149,9 +149,12 @@ async fn hung_bmc_times_out_without_affecting_other_fence_levels() {
 async fn false_bmc_power_reports_are_returned_unchanged() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
     let (fencer, ids) = site.fencer(&device(&bmc, ""));
-    for (behaviour, off_commands) in [(Behaviour::AlwaysReportsOff, 0), (Behaviour::FakesOff, 1)] {
+    for (behaviour, before, off_commands) in [
+        (Behaviour::AlwaysReportsOff, Power::Off, 0),
+        (Behaviour::FakesOff, Power::On, 1),
+    ] {
         bmc.behave(behaviour);
-        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(Power::On));
+        assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(before));
         assert_eq!(fencer.power_status("n", &ids[0]).await, Ok(Power::Off));
         assert_eq!((bmc.is_on(), bmc.off_commands()), (true, off_commands));
     }

@@ -98,6 +98,14 @@ fn a_booting_host_fails_no_check_and_its_waiting_guest_is_not_called_running() {
     demo.wait_for_text("/coverage", "ci-runner");
     demo.press("action=cut-power&host=compute-4", "same-origin");
     demo.wait_for_text("/hosts/compute-4", "evacuated to compute-");
+    // A person has switched its outlet off, so the decider does not switch it on by itself.
+    wait_within(STEP_LIMIT, "the order to be accepted", || {
+        let answer = demo.output_of("recover compute-4", "table");
+        answer
+            .contains("will be powered on")
+            .then_some(())
+            .ok_or(answer)
+    });
     wait_within(STEP_LIMIT, "the opted-out guest to run again", || {
         let report = demo.output_of("doctor", "json");
         assert!(!report.contains("host_dead"), "{report}");

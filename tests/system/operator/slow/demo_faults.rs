@@ -107,7 +107,7 @@ fn decider_regains_its_own_lease_without_waiting_after_a_failed_commit() {
 #[test]
 fn a_restored_backup_does_not_power_off_a_host_in_service() {
     let demo = failing_demo();
-    await_state(&demo, "evacuated");
+    await_state(&demo, "evacuating");
     let backup = demo.path("backup");
     let command = format!(".backup '{}'", backup.display());
     run(Command::new("sqlite3").arg(database(&demo)).arg(command));
