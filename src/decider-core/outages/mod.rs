@@ -2,13 +2,15 @@
 //!
 //! No decision depends on this module. The daemon collects [`Sign`]s of trouble, reads the agents' reports of the guests
 //! that they concern, and lets a [`Situation`] open and end an [`Outage`] for each. All times are those of the readings,
-//! so a late look changes no duration.
+//! and the [`Past`] has what the present no longer shows, so a late look changes no record.
 
+mod past;
 mod signs;
 mod situation;
 
 use ha_model::UtcTime;
 
+pub use self::past::Past;
 pub use self::signs::{Scope, Sign, SignWatch};
 pub use self::situation::Situation;
 use crate::data::codes::codes;

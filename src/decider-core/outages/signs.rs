@@ -44,6 +44,8 @@ pub struct SignWatch {
     boot_ids: BTreeMap<String, String>,
     /// The signs that were present at the last look.
     present: BTreeSet<Sign>,
+    /// When each host's storage had last changed, at the last look.
+    storage_changes: BTreeMap<String, UtcTime>,
 }
 
 impl SignWatch {
@@ -55,7 +57,22 @@ impl SignWatch {
                 .filter_map(|(name, record)| Some((name.clone(), record.boot_id.clone()?)))
                 .collect(),
             present: BTreeSet::new(),
+            storage_changes: BTreeMap::new(),
         }
+    }
+
+    /// Whether some host's storage has changed since the last call. It may have been lost and regained meanwhile.
+    pub fn has_storage_changed(&mut self, facts: &Facts) -> bool {
+        let mut has_changed = false;
+        for (name, host) in &facts.hosts {
+            if let Storage::Reachable { since } | Storage::Lost { since, .. } = host.storage
+                && self.storage_changes.get(name) != Some(&since)
+            {
+                self.storage_changes.insert(name.clone(), since);
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// Returns the signs that have appeared since the last call.

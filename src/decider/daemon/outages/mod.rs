@@ -42,6 +42,8 @@ pub(super) struct Schedule {
     look_due: Instant,
     /// The signs that have appeared since the latest pass began, each with the situation at that time.
     signs: Vec<(Sign, Arc<Situation>)>,
+    /// Whether some storage has changed since the latest pass began.
+    has_storage_changed: bool,
     /// The recorder between two passes. It is None before the first one, and while `pass` has it.
     recorder: Option<Recorder>,
     /// The running pass, which returns the recorder and when the next pass is due.
@@ -57,6 +59,7 @@ impl Schedule {
             watch: SignWatch::new(stored),
             look_due: clock::now(),
             signs: Vec::new(),
+            has_storage_changed: false,
             recorder: None,
             pass: JoinSet::new(),
             pass_due: clock::now(),
@@ -87,13 +90,20 @@ impl Schedule {
                 .extend(signs.map(|sign| (sign, Arc::clone(&situation))));
         }
 
+        self.has_storage_changed |= self.watch.has_storage_changed(facts);
+
         if let Some(Ok((recorder, due))) = self.pass.try_join_next() {
             self.recorder = Some(recorder);
             self.pass_due = due;
         }
-        let is_idle =
-            self.signs.is_empty() && self.recorder.as_ref().is_some_and(Recorder::is_idle);
-        if is_idle || !self.pass.is_empty() || now < self.pass_due {
+        let has_news = !self.signs.is_empty() || self.has_storage_changed;
+        if !has_news
+            && let Some(recorder) = self.recorder.as_mut().filter(|recorder| recorder.is_idle())
+        {
+            recorder.skip_to(facts.decider.read_at);
+            return Ok(());
+        }
+        if !self.pass.is_empty() || now < self.pass_due {
             return Ok(());
         }
         let mut recorder = match self.recorder.take() {
@@ -101,6 +111,9 @@ impl Schedule {
             None => Recorder::new(connection, journal, token, self.last_inherited_incident)?,
         };
         recorder.add_signs(self.signs.drain(..));
+        if std::mem::take(&mut self.has_storage_changed) {
+            recorder.note_storage_change();
+        }
         let situation = Situation::take(&setup.policy, state, facts);
         let nova = setup.files.nova.as_ref().map(Arc::clone);
         self.pass.spawn(async move {
