@@ -16,41 +16,61 @@ const FIRST_PAGE: &str = "/?first-after-the-start";
 /// A command's arguments, or a path. Host 1 has lost its storage, and host 50 is healthy.
 pub(crate) struct Interface {
     pub(crate) line: &'static str,
-    /// Whether the answer lists every instance or resource.
-    pub(crate) is_export: bool,
+    pub(crate) scope: Scope,
+}
+
+/// What an answer is about, which sets its limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// One host, instance or incident.
+    Single,
+    /// `status`, `events` and the pages.
+    Overview,
+    /// Every instance or resource.
+    Export,
+    Other,
+}
+
+const fn single(line: &'static str) -> Interface {
+    let scope = Scope::Single;
+    Interface { line, scope }
+}
+
+const fn overview(line: &'static str) -> Interface {
+    let scope = Scope::Overview;
+    Interface { line, scope }
 }
 
 const fn answer(line: &'static str) -> Interface {
-    Interface {
-        line,
-        is_export: false,
-    }
+    let scope = Scope::Other;
+    Interface { line, scope }
 }
 
 const fn export(line: &'static str) -> Interface {
-    Interface {
-        line,
-        is_export: true,
-    }
+    let scope = Scope::Export;
+    Interface { line, scope }
 }
 
 pub(crate) const INTERFACES: &[Interface] = &[
-    answer("status"),
-    answer("status --problems"),
+    overview("status"),
+    overview("status --problems"),
     export("status --format json"),
-    answer("events"),
-    answer("events --host simulated-00001"),
+    single("status simulated-00001"),
+    single("status simulated-00050 --format json"),
+    overview("events"),
+    single("events --host simulated-00001"),
     answer("maintenance"),
     answer("doctor"),
     answer("coverage --cached"),
-    answer("coverage --cached --host simulated-00050"),
+    single("coverage --cached --host simulated-00050"),
     export("coverage --cached --format json"),
-    answer("explain simulated-00001"),
-    answer("explain simulated-00001 --at 0s"),
+    single("explain simulated-00001"),
+    single("explain simulated-00001 --at 0s"),
     answer("incidents"),
-    answer("incidents --host simulated-00050"),
-    answer("incidents 10000"),
+    single("incidents --host simulated-00050"),
+    single("incidents 10000"),
     answer("outages"),
+    single("outages --instance instance-00000001"),
     export("outages --since 365d --format csv"),
     answer("pause"),
     answer("clusters"),
@@ -64,24 +84,24 @@ pub(crate) const INTERFACES: &[Interface] = &[
     export("meters --format csv"),
     answer("resources -l 100"),
     export("resources --format csv"),
-    answer(FIRST_PAGE),
-    answer("/readyz"),
-    answer("/"),
-    answer("/hosts/simulated-00001"),
-    answer("/events"),
-    answer("/incidents"),
-    answer("/incidents/10000"),
-    answer("/outages"),
-    answer("/coverage"),
-    answer("/pipeline"),
+    overview(FIRST_PAGE),
+    overview("/readyz"),
+    overview("/"),
+    single("/hosts/simulated-00001"),
+    overview("/events"),
+    overview("/incidents"),
+    single("/incidents/10000"),
+    overview("/outages"),
+    overview("/coverage"),
+    overview("/pipeline"),
     answer("/v1/hosts?limit=100"),
-    answer("/v1/hosts/simulated-00001"),
+    single("/v1/hosts/simulated-00001"),
     answer("/v1/instances?limit=100"),
     answer("/v1/events"),
     answer("/v1/agents"),
     answer("/v1/deciders"),
     answer("/v1/incidents"),
-    answer("/v1/incidents/10000"),
+    single("/v1/incidents/10000"),
     answer("/v1/outages"),
     answer("/v1/coverage?limit=100"),
     answer("/v1/openapi.json"),

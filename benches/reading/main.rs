@@ -25,12 +25,10 @@ mod support;
 use std::env;
 use std::process::ExitCode;
 
-use crate::interfaces::{Cost, INTERFACES, Interface};
-use crate::region::Region;
+use crate::interfaces::{Cost, INTERFACES, Interface, Scope};
+use crate::region::{Plan, Region};
 
-const SECONDS_MAX: f64 = 1.0;
-const MEGABYTES_MAX: f64 = 150.0;
-const GROWTH_WITH_SIZE_MAX: f64 = 12.0;
+const MEGABYTES_MAX: f64 = 100.0;
 const GROWTH_WITH_AGE_MAX: f64 = 2.0;
 
 /// A shorter time counts as this long in a ratio, because the machine's other work delays any answer by as much.
@@ -60,7 +58,14 @@ fn main() -> ExitCode {
 /// Returns each interface's cost in a new cloud, and after a year.
 fn measure_new_and_old(engine: &str, hosts: usize) -> Vec<[Cost; 2]> {
     eprintln!("{engine}: starting {hosts} hosts");
-    let region = Region::start(engine, hosts);
+    let plan = Plan {
+        hosts,
+        cut: hosts.div_ceil(100),
+        cut_after: 10,
+        webhook_url: None,
+    };
+    let region = Region::start(engine, &plan);
+    region.wait_until_settled();
     eprintln!("{engine}: measuring");
     let new = interfaces::measure_all(&region);
     eprintln!("{engine}: adding a year");
@@ -76,11 +81,17 @@ fn print_row(interface: &Interface, small: [Cost; 2], large: [Cost; 2]) -> usize
     let with_size = growth(small[0], large[0]).max(growth(small[1], large[1]));
     let with_age = growth(small[0], small[1]).max(growth(large[0], large[1]));
     let megabytes = large[0].megabytes.max(large[1].megabytes);
-    let is_slow = large.iter().any(|cost| cost.seconds > SECONDS_MAX);
+    let (seconds_max, with_size_max) = match interface.scope {
+        Scope::Single => (0.1, 2.0),
+        Scope::Overview => (0.4, 12.0),
+        Scope::Other => (1.0, 12.0),
+        Scope::Export => (2.0, 12.0),
+    };
+    let is_slow = large.iter().any(|cost| cost.seconds > seconds_max);
     let limits = [
-        ("TIME", is_slow && !interface.is_export),
+        ("TIME", is_slow),
         ("MEMORY", megabytes > MEGABYTES_MAX),
-        ("SIZE", with_size > GROWTH_WITH_SIZE_MAX),
+        ("SIZE", with_size > with_size_max),
         ("AGE", with_age > GROWTH_WITH_AGE_MAX),
     ];
     let missed: Vec<&str> = limits

@@ -1,4 +1,4 @@
-//! Runs a collector and an observing decider for a simulated fleet, of which one host in a hundred has lost its storage.
+//! Runs a collector and an observing decider for a simulated fleet, of which some hosts lose their storage.
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,6 +28,16 @@ const SERVER_OPTIONS: [&str; 2] = [
     "--innodb-log-file-size=512M",
 ];
 
+/// What happens to a region.
+pub(crate) struct Plan<'a> {
+    pub(crate) hosts: usize,
+    /// How many hosts lose their storage, and how many seconds after the last one has started.
+    pub(crate) cut: usize,
+    pub(crate) cut_after: usize,
+    /// Where the decider sends its notifications.
+    pub(crate) webhook_url: Option<&'a str>,
+}
+
 /// The fields are dropped in order, so the database outlives its clients.
 pub(crate) struct Region {
     processes: Vec<Process>,
@@ -41,16 +51,21 @@ pub(crate) struct Region {
 
 impl Region {
     /// Starts a cloud that has the incidents of its first week.
-    pub(crate) fn start(engine: &str, hosts: usize) -> Region {
+    pub(crate) fn start(engine: &str, plan: &Plan<'_>) -> Region {
+        let hosts = plan.hosts;
         let scratch = match engine {
             "sqlite" => Scratch::sqlite(),
             _ => Scratch::of(Server::start_with(&SERVER_OPTIONS)),
         };
         let site = Loopback::new();
         write_private(&site.path("host_keys"), host_keys());
+        let webhook = plan.webhook_url.map_or("", |url| {
+            write_private(&site.path("webhook_url"), url);
+            "webhook_url_file = webhook_url"
+        });
         let config = site.collector_config(&format!(
             "[database]\nconnection = {}\nhistory_interval = 30\nsparse_history = true\n\
-             [decider]\nhttp_listen = {}\nclouds_file = clouds.yaml\nstop_file = stop",
+             [decider]\nhttp_listen = {}\nclouds_file = clouds.yaml\nstop_file = stop\n{webhook}",
             scratch.url.expose(),
             site.http_address(Daemon::Decider),
         ));
@@ -65,18 +80,17 @@ impl Region {
         };
         run(&mut region.command(COLLECTOR, "dbsync"));
         past::add_first_week(&region);
-        region.start_fleet();
+        region.start_fleet(plan);
         region.start_decider();
-        region.wait_until_settled();
         region
     }
 
-    fn start_fleet(&mut self) {
+    fn start_fleet(&mut self, plan: &Plan<'_>) {
         self.spawn(COLLECTOR, "");
         self.site.wait_for_health(Daemon::Collector);
-        let (hosts, cut) = (self.hosts, self.hosts.div_ceil(100));
+        let Plan { hosts, cut, .. } = *plan;
         let ramp = hosts / HOSTS_STARTED_PER_SECOND;
-        let faults_after = ramp + 10;
+        let faults_after = ramp + plan.cut_after;
         self.spawn("compute-ha", &format!(
             "simulate-fleet --hosts {hosts} --instances {INSTANCES_PER_HOST} --complete --observers 3 \
              --for 86400 --ramp {ramp} --cut {cut} --faults-after {faults_after}"
@@ -109,10 +123,6 @@ impl Region {
             ha_decider_core::coverage::HOST_KIND
         );
         self.wait_for_at_least(&rows, self.hosts);
-        self.wait_for_at_least(
-            "SELECT count(*) FROM ha_assessment WHERE host = 'simulated-00001'",
-            1,
-        );
     }
 
     /// Adds a year of deleted instances and incidents, and lets retention delete what it would have.
@@ -128,8 +138,10 @@ impl Region {
         self.wait_until_settled();
     }
 
-    /// Waits until the status has no problem but the lost storage.
-    fn wait_until_settled(&self) {
+    /// Waits until the decider has seen the first host's loss of storage, and the status has no other problem.
+    pub(crate) fn wait_until_settled(&self) {
+        let assessments = "SELECT count(*) FROM ha_assessment WHERE host = 'simulated-00001'";
+        self.wait_for_at_least(assessments, 1);
         wait_within(SETTLE_LIMIT, "the fleet to settle", || {
             let output =
                 run_unchecked(&mut self.command("compute-ha", "status --problems --format json"));
@@ -144,7 +156,7 @@ impl Region {
         });
     }
 
-    fn wait_for_at_least(&self, count: &str, expected: usize) {
+    pub(crate) fn wait_for_at_least(&self, count: &str, expected: usize) {
         wait_within(SETTLE_LIMIT, count, || {
             let found: usize = self.query(count)[0].parse().unwrap();
             (found >= expected)
@@ -174,7 +186,7 @@ impl Region {
         self.runtime.block_on(self.scratch.run(statements));
     }
 
-    fn query(&self, text: &str) -> Vec<String> {
+    pub(crate) fn query(&self, text: &str) -> Vec<String> {
         self.runtime.block_on(self.scratch.query_lines(text))
     }
 

@@ -1,15 +1,20 @@
 //! Writes to stdout and stderr without panicking on a closed pipe or blocking forever on a stalled stderr.
 
 use std::fmt;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+use ha_support::text::escaped;
+use serde::Serialize;
 
 use crate::DaemonError;
 use crate::workers::within;
 
 /// Timeout for a write to stderr, unless stderr is a terminal. After one timeout, all further writes are skipped.
 const STDERR_LIMIT: Duration = Duration::from_secs(1);
+
+const JSON_BUFFER_BYTES: usize = 1 << 16;
 
 /// Set once a write to stderr has timed out.
 static IS_STDERR_STALLED: AtomicBool = AtomicBool::new(false);
@@ -31,6 +36,44 @@ pub fn stream(text: &str) -> Result<(), DaemonError> {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(DaemonError::Unread),
         Err(error) => Err(DaemonError::failed("writing to stdout", error)),
+    }
+}
+
+/// Like [`write`] for a JSON document, which is never held in memory as a whole.
+pub fn write_json(value: &impl Serialize) -> Result<(), DaemonError> {
+    let mut out = Escaping(BufWriter::with_capacity(
+        JSON_BUFFER_BYTES,
+        io::stdout().lock(),
+    ));
+    let written = serde_json::to_writer_pretty(&mut out, value)
+        .map_err(io::Error::from)
+        .and_then(|()| out.write_all(b"\n"))
+        .and_then(|()| out.flush());
+    match written {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(DaemonError::failed("writing to stdout", error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Escapes the unprintable characters in JSON. The serializer never splits a character between two writes.
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // The serializer has escaped all of ASCII's control characters but DEL.
+        if bytes.iter().all(|byte| *byte < 0x7f) {
+            self.0.write_all(bytes)?;
+        } else {
+            let text = escaped(&String::from_utf8_lossy(bytes));
+            self.0.write_all(text.as_bytes())?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 

@@ -108,7 +108,10 @@ impl Database {
 
     /// Creates a handle that connects on first use.
     pub fn new(connection: &Secret, is_writable: bool) -> Result<Database, StoreError> {
-        let target = DbTarget::of(connection)?;
+        Ok(Database::of_target(DbTarget::of(connection)?, is_writable))
+    }
+
+    fn of_target(target: DbTarget, is_writable: bool) -> Database {
         let history = Shared::new(HistorySettings::EVERYTHING);
         let is_history_sparse = Shared::new(false);
         let receptions = Arc::default();
@@ -125,7 +128,7 @@ impl Database {
             None
         };
         let reader = || ManagedConnection::new(target.clone(), Access::Read);
-        Ok(Database {
+        Database {
             reader: Mutex::new(reader()),
             heartbeat_reader: Mutex::new((reader(), clock::now())),
             target,
@@ -134,7 +137,14 @@ impl Database {
             is_history_sparse,
             receptions,
             quiet_frames,
-        })
+        }
+    }
+
+    /// Returns a read-only handle with a connection of its own. A server runs each connection's queries on one core, so
+    /// two handles can share a long read.
+    pub fn sibling(&self) -> Database {
+        let is_writable = false;
+        Database::of_target(self.target.clone(), is_writable)
     }
 
     async fn connect(&self) -> Result<(), StoreError> {

@@ -27,7 +27,10 @@ pub fn print_result(
     value: &impl Serialize,
     table: impl FnOnce(&TableOptions) -> String,
 ) -> Result<(), DaemonError> {
-    output::write(&text(format, value, table)?)
+    match format {
+        Format::Table => output::write(&table(&table_options())),
+        Format::Json => output::write_json(value),
+    }
 }
 
 /// Renders a value as human-readable JSON, or as a table sized for stdout.

@@ -4,7 +4,7 @@ mod departed;
 pub(super) mod hosts;
 mod quarantine;
 pub(super) mod retention;
-pub(super) mod windows;
+pub mod windows;
 
 use ha_model::{Quarantined, QuarantinedMessage};
 
@@ -58,13 +58,19 @@ impl Database {
         hosts: &[String],
         window: &ha_model::Maintenance,
     ) -> Result<(), StoreError> {
-        with_writer!(self, |transaction| transaction
-            .start_maintenance(hosts, window))
+        with_writer!(self, |transaction| windows::start(
+            &mut transaction.session,
+            hosts,
+            window
+        ))
     }
 
     /// Ends the maintenance of all these hosts, or of none. Returns those that were in maintenance.
     pub async fn end_maintenance(&self, hosts: &[String]) -> Result<Vec<String>, StoreError> {
-        with_writer!(self, |transaction| transaction.end_maintenance(hosts))
+        with_writer!(self, |transaction| windows::end(
+            &mut transaction.session,
+            hosts
+        ))
     }
 
     /// The database's clock.

@@ -24,6 +24,8 @@ pub(crate) enum Extent {
     Whole,
     /// What the hosts report about themselves, without their instances and their probes of other hosts.
     OwnHosts,
+    /// Of those, the readings that every host's status depends on, and any other whose value shows a failure.
+    Outline,
     /// Only liveness and storage connectivity: two or three states per host, without metadata. With ten thousand hosts,
     /// this skips a quarter of a million states.
     Brief,
@@ -73,6 +75,10 @@ pub(super) fn sort_rows(fleet: &mut Fleet) {
     // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
     fleet.states.sort_by(|a, b| {
         (&a.reporter, &a.meter, &a.resource_id).cmp(&(&b.reporter, &b.meter, &b.resource_id))
+    });
+    // Two queries may have read the same state. The sort is stable, so the first reading stays.
+    fleet.states.dedup_by(|a, b| {
+        (&a.reporter, &a.meter, &a.resource_id) == (&b.reporter, &b.meter, &b.resource_id)
     });
     let paths = &mut fleet.paths;
     paths.sort_by(|a, b| (&a.reporter, &a.path).cmp(&(&b.reporter, &b.path)));
@@ -212,6 +218,13 @@ fn states_query(extent: Extent) -> SqlStr {
         Extent::OwnHosts => {
             states_query_where(DETAIL_COLUMNS, &format!("meter IN ({})", own_host_meters()))
         }
+        Extent::Outline => states_query_where(
+            DETAIL_COLUMNS,
+            "meter IN ('compute.heartbeat', 'storage_connectivity', 'storage_gateway.status', 'pollster.failed', \
+             'compute.shutdown', 'hypervisor.connectivity', 'storage_gateway.mtu', 'storage_gateway.loss_ratio') \
+             AND CASE WHEN meter IN ('hypervisor.connectivity', 'storage_gateway.mtu') THEN value <> 1 \
+             WHEN meter = 'storage_gateway.loss_ratio' THEN value = 1 ELSE TRUE END",
+        ),
         // Of the pollster failures, only those of the storage check are included.
         Extent::Brief => states_query_where(
             EMPTY_DETAIL_COLUMNS,

@@ -4,12 +4,15 @@ pub(super) mod change_feed;
 pub(super) mod export;
 pub(super) mod fleet;
 pub(super) mod host_keys;
+mod instance_counts;
 mod liveness;
 pub mod name_lists;
 mod notifications;
 mod overview;
 mod probe_targets;
+pub(super) mod resources;
 pub(super) mod search;
+mod some_hosts;
 mod tally;
 mod timeline;
 
@@ -23,7 +26,10 @@ use ha_model::{ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, Stat
 use self::export::StoredSample;
 use self::fleet::Extent;
 use self::host_keys::HostKeyUse;
-use self::search::{Resources, Samples};
+pub use self::overview::Depth;
+use self::resources::{Listing, Resources};
+use self::search::Samples;
+pub use self::some_hosts::KnownNames;
 pub use self::timeline::CHANGES_MAX;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
@@ -106,6 +112,24 @@ impl Database {
         Ok(all)
     }
 
+    /// Every change of a few meters since a time, oldest first.
+    pub async fn changes_of_meters(
+        &self,
+        since: UtcTime,
+        meters: &[&str],
+    ) -> Result<Vec<ChangeRow>, StoreError> {
+        with_reader!(self, |session| timeline::of_meters(session, since, meters))
+    }
+
+    /// The first readings of the instances that came to these hosts at or after a time.
+    pub async fn arrivals_since(
+        &self,
+        since: UtcTime,
+        hosts: &[String],
+    ) -> Result<Vec<ChangeRow>, StoreError> {
+        with_reader!(self, |session| timeline::arrivals(session, since, hosts))
+    }
+
     /// Nova notifications in a time range, newest first.
     pub async fn notifications(
         &self,
@@ -166,7 +190,7 @@ impl Database {
         filter: &Filter,
         page: &mut Resources,
     ) -> Result<Option<Vec<Row>>, StoreError> {
-        with_reader!(self, |session| search::meters(session, filter, page))
+        self.resource_page(Listing::Meters, filter, page).await
     }
 
     /// The next page of resources that have matching samples; `None` at the end.
@@ -175,7 +199,7 @@ impl Database {
         filter: &Filter,
         page: &mut Resources,
     ) -> Result<Option<Vec<Row>>, StoreError> {
-        with_reader!(self, |session| search::resources(session, filter, page))
+        self.resource_page(Listing::Resources, filter, page).await
     }
 
     /// Statistics of the matching samples by unit, group and period.

@@ -1,4 +1,4 @@
-//! Queries sample history with the semantics of Ceilometer's v2 API.
+//! Queries samples and their statistics with the semantics of Ceilometer's v2 API.
 //!
 //! Results are paged to bound memory. User input reaches SQL only as bound parameters.
 
@@ -17,9 +17,6 @@ const SAMPLES_MAX: u64 = 1000;
 
 /// The same if each page sorts all matching samples.
 const SORTED_SAMPLES_MAX: u64 = 10_000;
-
-/// The maximum number of resources per page. Each may have several rows and dozens of meters.
-const RESOURCES_MAX: i64 = 256;
 
 /// Joins samples with their meters and resources. It ends in `WHERE 1 = 1`, so that callers can append any number of
 /// conditions that each begin with `AND`.
@@ -98,15 +95,6 @@ impl Samples {
             plan: None,
         }
     }
-}
-
-/// A pagination cursor for resources, in ID order.
-#[derive(Debug, Clone, Default)]
-pub struct Resources {
-    /// The last resource ID of the previous page; None before the first page.
-    after: Option<String>,
-    /// The size of the previous page. Pages grow, so that a short answer stays cheap.
-    size: i64,
 }
 
 /// Reads the next page of samples.
@@ -245,7 +233,7 @@ fn read_text(row: &mut SqlRow<'_>) -> Result<Value, StoreError> {
 }
 
 /// A row of text columns.
-struct TextRow<const N: usize>([Value; N]);
+pub(super) struct TextRow<const N: usize>(pub(super) [Value; N]);
 
 impl<const N: usize> FromRow for TextRow<N> {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
@@ -255,136 +243,6 @@ impl<const N: usize> FromRow for TextRow<N> {
         }
         Ok(TextRow(cells))
     }
-}
-
-/// Reads the meters of the next page of resources whose newest sample matches the filter.
-pub(crate) async fn meters(
-    session: &mut DbSession,
-    filter: &Filter,
-    page: &mut Resources,
-) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some(ResourceRange { after, until }) = next_resource_range(session, page).await? else {
-        return Ok(None);
-    };
-    let (conditions, filter_values) = filter_to_sql(filter, session.engine());
-    // This finds the newest sample of a meter and a `resource` row with one index lookup. With max(), or with an
-    // ORDER BY that omits the leading index columns, MySQL would read all of the pair's samples.
-    let newest_sample_id = "SELECT sample.id FROM sample WHERE sample.meter_id = meter.id \
-         AND sample.resource_id = resource.internal_id \
-         ORDER BY sample.meter_id DESC, sample.resource_id DESC, sample.id DESC LIMIT 1";
-    let pairs = format!(
-        "SELECT meter.id AS meter_id, resource.resource_id AS resource_id, ({newest_sample_id}) AS newest \
-         FROM resource CROSS JOIN meter WHERE resource.resource_id > ? AND resource.resource_id <= ?"
-    );
-    // A resource has one row for each version of its metadata. `nth = 1` picks the row with the newest sample.
-    let ranked = format!(
-        "SELECT newest, row_number() OVER (PARTITION BY meter_id, resource_id ORDER BY newest DESC) AS nth \
-         FROM ({pairs}) AS pairs WHERE newest IS NOT NULL"
-    );
-    let text = format!(
-        "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
-         resource.user_id, resource.project_id, resource.source_id FROM ({ranked}) AS ranked \
-         CROSS JOIN sample ON sample.id = ranked.newest CROSS JOIN meter ON meter.id = sample.meter_id \
-         CROSS JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
-         ORDER BY resource.resource_id, meter.name, meter.id"
-    );
-    let values = [values![after, until], filter_values].concat();
-    let found: Vec<TextRow<7>> = session
-        .fetch_all("failed to query meters", AssertSqlSafe(text), values)
-        .await?;
-    Ok(Some(found.into_iter().map(|row| row.0.into()).collect()))
-}
-
-/// Reads the next page of resources.
-pub(crate) async fn resources(
-    session: &mut DbSession,
-    filter: &Filter,
-    page: &mut Resources,
-) -> Result<Option<Vec<Row>>, StoreError> {
-    let Some(ResourceRange { after, until }) = next_resource_range(session, page).await? else {
-        return Ok(None);
-    };
-    let engine = session.engine();
-    let (conditions, mut values) = filter_to_sql(filter, engine);
-    values.extend(values![after, until]);
-    let text = format!(
-        "SELECT resource.resource_id, min(sample.timestamp), max(sample.timestamp) {FROM_SAMPLES}{conditions} \
-         AND resource.resource_id > ? AND resource.resource_id <= ? \
-         GROUP BY resource.resource_id ORDER BY resource.resource_id"
-    );
-    let time_ranges: Vec<(String, Option<String>, Option<String>)> = session
-        .fetch_all("failed to query resources", AssertSqlSafe(text), values)
-        .await?;
-    let mut rows = Vec::with_capacity(time_ranges.len());
-    for (resource, first, last) in time_ranges {
-        let attributes = newest_attributes(session, &resource, last.as_deref()).await?;
-        let Some(TextRow([source, user, project, metadata])) = attributes else {
-            continue;
-        };
-        let timestamp_cell =
-            |text: Option<String>| text.and_then(|text| engine.read_timestamp(&text)).into();
-        let resource = Value::from(resource);
-        rows.push(vec![
-            resource,
-            source,
-            user,
-            project,
-            timestamp_cell(first),
-            timestamp_cell(last),
-            metadata,
-        ]);
-    }
-    Ok(Some(rows))
-}
-
-/// Reads the source, user, project and metadata of a resource's newest sample. `last_timestamp` is None if none of its
-/// samples has a timestamp. Returns None if the samples have been deleted meanwhile.
-async fn newest_attributes(
-    session: &mut DbSession,
-    resource: &str,
-    last_timestamp: Option<&str>,
-) -> Result<Option<TextRow<4>>, StoreError> {
-    let mut values = vec![SqlValue::from(resource)];
-    let mut timestamp_condition = "";
-    if let Some(timestamp) = last_timestamp {
-        timestamp_condition = " AND sample.timestamp = ?";
-        values.push(SqlValue::from(timestamp));
-    }
-    let text = format!(
-        "SELECT resource.source_id, resource.user_id, resource.project_id, \
-         resource.resource_metadata {FROM_SAMPLES} AND resource.resource_id = ?{timestamp_condition} \
-         ORDER BY sample.id DESC LIMIT 1"
-    );
-    let rows: Vec<TextRow<4>> = session
-        .fetch_all("failed to query resources", AssertSqlSafe(text), values)
-        .await?;
-    Ok(rows.into_iter().next())
-}
-
-/// The resource IDs of one page: those above `after`, up to and including `until`.
-struct ResourceRange {
-    after: String,
-    until: String,
-}
-
-/// Advances the cursor, and returns the next page's range. None after the last page.
-async fn next_resource_range(
-    session: &mut DbSession,
-    page: &mut Resources,
-) -> Result<Option<ResourceRange>, StoreError> {
-    let after = page.after.clone().unwrap_or_default();
-    let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
-         WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
-    page.size = (page.size * 4).clamp(4, RESOURCES_MAX);
-    let values = values![&after, page.size];
-    let until: Option<String> = session
-        .fetch_one("failed to list resources", text, values)
-        .await?;
-    let Some(until) = until else {
-        return Ok(None);
-    };
-    page.after = Some(until.clone());
-    Ok(Some(ResourceRange { after, until }))
 }
 
 /// Consecutive periods of equal length, in Unix microseconds.
@@ -587,7 +445,7 @@ impl GroupStatistics {
 
 /// Translates a filter into SQL conditions on `sample`, `meter` and `resource`, each beginning with `AND`, and their
 /// parameters.
-fn filter_to_sql(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
+pub(super) fn filter_to_sql(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
     let mut text = String::new();
     let mut values = Vec::new();
     for condition in &filter.conditions {

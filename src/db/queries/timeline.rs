@@ -27,9 +27,10 @@ const COLUMNS: &str = "since, observer, meter, resource_id, volume, before_volum
 
 /// Reads the changes for a timeline, oldest first, optionally for one reporter.
 ///
-/// Within the range, the result contains newly appearing states and instance state changes. It omits unchanged values
-/// that were reported again after a gap, because they would dominate the result. Losses and recoveries are also read
-/// from before and after the range, so that an outage that overlaps the range has both its start and its end.
+/// Within the range, the result contains instance state changes and, for one reporter, newly appearing states. It omits
+/// unchanged values that were reported again after a gap, because they would dominate the result. Losses and recoveries
+/// are also read from before and after the range, so that an outage that overlaps the range has both its start and its
+/// end.
 pub(crate) async fn read(
     session: &mut DbSession,
     from: UtcTime,
@@ -37,8 +38,12 @@ pub(crate) async fn read(
     reporter: Option<&str>,
 ) -> Result<Vec<ChangeRow>, StoreError> {
     // `before_volume` is the value before the change. It is null for the first reading of a state.
-    let is_new_state_or_instance_change =
-        "before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume";
+    let is_new_state = if reporter.is_some() {
+        "before_volume IS NULL"
+    } else {
+        "FALSE"
+    };
+    let is_instance_change = "meter = 'instance.state' AND volume <> before_volume";
     // The following three kinds of change are also read from outside the range.
     let is_host_event = format!("meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}')");
     let is_connectivity_lost_or_regained = "meter IN ('storage_connectivity', 'hypervisor.connectivity') \
@@ -65,7 +70,7 @@ pub(crate) async fn read(
         )
     };
     let within = format!(
-        "SELECT {COLUMNS} {rows} AND ({is_new_state_or_instance_change} OR {is_edge}) \
+        "SELECT {COLUMNS} {rows} AND ({is_new_state} OR {is_instance_change} OR {is_edge}) \
          ORDER BY {newest_first} LIMIT {CHANGES_MAX}"
     );
     let parameters = |from: UtcTime, until: i64| {
@@ -111,6 +116,38 @@ pub(crate) async fn gaps_of_others(
     let mut rows = fetch(session, text, values![from, until, &first.reporter]).await?;
     rows.reverse();
     Ok(rows)
+}
+
+/// Reads every change of these meters since a time, oldest first.
+pub(crate) async fn of_meters(
+    session: &mut DbSession,
+    since: UtcTime,
+    meters: &[&str],
+) -> Result<Vec<ChangeRow>, StoreError> {
+    let text = format!(
+        "SELECT {COLUMNS} FROM ha_change WHERE since >= ? AND meter IN (*) ORDER BY since, id"
+    );
+    let operation = "failed to read state changes";
+    session
+        .fetch_for(operation, &text, values![since.unix_micros()], meters)
+        .await
+}
+
+/// Reads the first readings of the instances that came to these hosts at or after a time.
+pub(crate) async fn arrivals(
+    session: &mut DbSession,
+    since: UtcTime,
+    hosts: &[String],
+) -> Result<Vec<ChangeRow>, StoreError> {
+    let text = format!(
+        "SELECT {COLUMNS} FROM ha_change WHERE since >= ? AND observer IN (*) \
+         AND meter = 'instance.state' AND before_volume IS NULL"
+    );
+    let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
+    let operation = "failed to read when instances arrived";
+    session
+        .fetch_for(operation, &text, values![since.unix_micros()], &hosts)
+        .await
 }
 
 async fn fetch(

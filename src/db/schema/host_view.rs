@@ -30,20 +30,25 @@ const REBOOT: i64 = 2;
 const POWEROFF: i64 = 3;
 
 /// The SQL that defines `ha_host`, without the leading `CREATE VIEW`.
+pub(super) fn definition(engine: Engine) -> String {
+    format!("ha_host AS\n{};\n", query(engine, ""))
+}
+
+/// The query of `ha_host`, with a further condition on the pings that is empty or begins with ` AND`. An engine
+/// evaluates all pings even for one host's row, unless that condition limits them.
 ///
 /// The inner query gathers the evidence about each host, and the outer one derives the host's state from it.
-pub(super) fn definition(engine: Engine) -> String {
+pub(crate) fn query(engine: Engine, ping_condition: &str) -> String {
     // These are columns of the inner query. A host that nobody pings has null for `answers`, and is never dead.
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
     let dead_since = dead_since(engine);
     let evidence = evidence_columns(engine);
-    let tables = joined_tables(engine);
+    let tables = joined_tables(engine, ping_condition);
     // `compute-ha send-sample` reports under a name that contains `@`.
     let is_real_host = "instr(agent.observer, '@') = 0";
     format!(
-        "ha_host AS
-SELECT host,
+        "SELECT host,
     CASE WHEN reason IS NULL THEN 'up' WHEN reason <> 'silent' THEN 'unknown'
         WHEN {is_dead} THEN 'dead' ELSE 'silent' END AS state,
     CASE WHEN reason = 'silent' THEN CASE WHEN {is_dead} THEN {dead_since} ELSE silent_since END END AS since,
@@ -53,8 +58,7 @@ FROM (
     SELECT {evidence}
     FROM {tables}
     WHERE {is_real_host}
-) AS classified;
-"
+) AS classified"
     )
 }
 
@@ -166,8 +170,8 @@ fn excuse_column(engine: Engine) -> String {
 }
 
 /// The tables of the inner query, with the aliases that its columns use. `agent` is the host's row in `ha_observer`.
-fn joined_tables(engine: Engine) -> String {
-    let probes = join_probes(engine);
+fn joined_tables(engine: Engine, ping_condition: &str) -> String {
+    let probes = join_probes(engine, ping_condition);
     format!(
         "ha_clock AS clock
     CROSS JOIN ha_observer AS agent
@@ -185,7 +189,7 @@ fn joined_tables(engine: Engine) -> String {
 
 /// Joins a row as `probes` that combines the pings of the host by all other hosts, under any of its names. `answers` is
 /// 1 if any valid ping was answered, 0 if none was, and null if there is no valid result.
-fn join_probes(engine: Engine) -> String {
+fn join_probes(engine: Engine, ping_condition: &str) -> String {
     // A ping result counts if it is current, or if a failed poll has voided it only just now.
     let is_current = format!(
         "probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS}"
@@ -211,7 +215,7 @@ fn join_probes(engine: Engine) -> String {
             max(CASE WHEN {is_valid} THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
         FROM (SELECT host, observer, value, since, age, reason, fit_for_fencing FROM ha_present
-            WHERE meter = 'host.connectivity'{unmerged}) AS probe
+            WHERE meter = 'host.connectivity'{ping_condition}{unmerged}) AS probe
         LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
         WHERE probe.observer <> {host}
         GROUP BY {host}

@@ -473,7 +473,7 @@ impl DbSession {
     /// For example, `WHERE observer IN (*)` becomes `WHERE observer IN (?,?)` for two names. The names may be split
     /// over several statements, whose rows are concatenated, so the query must not sort or aggregate across names.
     /// Without names, no statement runs.
-    pub(crate) async fn fetch_for<T: FromRow>(
+    pub async fn fetch_for<T: FromRow>(
         &mut self,
         operation: &'static str,
         text: &str,

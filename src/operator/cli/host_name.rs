@@ -1,13 +1,12 @@
 //! Resolves the host names that an operator types to those that the agents report.
 
 use ha_config::nearest::all_nearest;
-use ha_db::Database;
+use ha_db::{Database, KnownNames};
 use ha_model::{HostNames, Resolved};
-use ha_status::identity::{AmbiguousHost, ambiguous_words};
+use ha_status::identity::{AmbiguousHost, ambiguous_words, stored_spelling};
 use ha_support::text::printable;
 
 use super::Failure;
-use crate::fleet_status;
 
 /// Resolves `name` among `hosts`. If nothing matches, the error starts with `error_prefix` and suggests similar names.
 pub(super) fn resolve_among<'h>(
@@ -37,8 +36,14 @@ pub(super) fn resolve_among<'h>(
 ///
 /// A state that cannot be read resolves nothing, because the commands that call this also repair it.
 pub(super) async fn stored_name(database: &Database, name: &str) -> Result<String, AmbiguousHost> {
-    match fleet_status::read(database).await {
-        Ok(fleet) => fleet.host_name(name).map(str::to_owned),
+    match database.known_names().await {
+        Ok(names) => stored_among(&names, name),
         Err(_) => Ok(name.to_owned()),
     }
+}
+
+/// Like [`stored_name`], with names that have been read.
+pub(super) fn stored_among(names: &KnownNames, name: &str) -> Result<String, AmbiguousHost> {
+    let names: HostNames<'_> = names.hosts().into_iter().collect();
+    stored_spelling(&names, name).map(str::to_owned)
 }

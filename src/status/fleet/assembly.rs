@@ -6,7 +6,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha_model::{Fleet, HostNames, LivenessRows, Resolved, UtcTime};
 use ha_support::text::printable;
@@ -14,11 +14,11 @@ use ha_support::text::printable;
 use super::agent::AgentStatus;
 use super::collectors::{Contact, collector_views};
 use super::details::{Details, set_liveness};
-use super::identity::{AmbiguousHost, match_names};
+use super::identity::{AmbiguousHost, match_names, stored_spelling};
 use super::rows::{HostRows, group_by_reporter};
 use super::snapshot::FleetView;
 use super::summary::Contested;
-use super::view::{CollectorView, OutsideView, PlacedInstanceView};
+use super::view::{CollectorView, OutsideView, PlacedInstanceView, StorageState};
 use crate::problems::detection::problems;
 use crate::text::i18n::Language;
 
@@ -30,27 +30,57 @@ impl FleetView {
 
     /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
     pub fn resolve(&self, name: &str) -> Resolved<'_> {
+        self.names().resolve(name)
+    }
+
+    fn names(&self) -> HostNames<'_> {
         let hosts = self.hosts.iter().map(|view| view.host.as_str());
         let observers = self
             .observers
             .iter()
             .filter(|view| !view.is_host)
             .map(|view| view.observer.as_str());
-        let names: HostNames<'_> = hosts.chain(observers).collect();
-        names.resolve(name)
+        hosts.chain(observers).collect()
     }
 
     /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
     /// error.
     pub fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, AmbiguousHost> {
-        match self.resolve(name) {
-            Resolved::Host(host) => Ok(host),
-            Resolved::Unknown => Ok(name),
-            Resolved::Ambiguous(hosts) => Err(AmbiguousHost {
-                name: name.to_owned(),
-                hosts: hosts.into_iter().map(str::to_owned).collect(),
-            }),
+        stored_spelling(&self.names(), name)
+    }
+
+    /// Leaves only what concerns these hosts, including the problems of shared components.
+    pub fn retain_hosts(&mut self, names: &[String]) {
+        let names: BTreeSet<String> = names.iter().map(|name| printable(name)).collect();
+        self.hosts.retain(|host| names.contains(&host.host));
+        self.observers
+            .retain(|observer| names.contains(&observer.observer));
+        self.instances
+            .retain(|instance| names.contains(&instance.host));
+        self.host_details.retain(|host, _| names.contains(host));
+        self.problems.retain(|problem| {
+            let host = problem.host.as_ref();
+            host.is_none_or(|host| names.contains(host))
+        });
+    }
+
+    /// The hosts and observers that have a problem or a notice, or are not known to reach their storage.
+    pub fn notable_hosts(&self) -> BTreeSet<&str> {
+        let problems = self.problems.iter();
+        let mut names: BTreeSet<&str> = problems
+            .filter_map(|problem| problem.host.as_deref())
+            .collect();
+        for (name, details) in &self.host_details {
+            if !details.notices(Language::English).is_empty() {
+                names.insert(name);
+            }
         }
+        for host in &self.hosts {
+            if host.storage.verdict != StorageState::Reachable {
+                names.insert(&host.host);
+            }
+        }
+        names
     }
 
     /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
@@ -88,6 +118,7 @@ pub(super) fn assemble<'a>(
         instances: Vec::new(),
         collectors,
         host_details: Details::new(),
+        warnings: Vec::new(),
     };
     let mut names = StoredNames::default();
     let mut probes = Vec::new();

@@ -127,6 +127,18 @@ pub(crate) fn clock_words(behind_seconds: f64) -> Option<String> {
     }
 }
 
+/// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an error.
+pub fn stored_spelling<'a>(names: &HostNames<'a>, name: &'a str) -> Result<&'a str, AmbiguousHost> {
+    match names.resolve(name) {
+        Resolved::Host(host) => Ok(host),
+        Resolved::Unknown => Ok(name),
+        Resolved::Ambiguous(hosts) => Err(AmbiguousHost {
+            name: name.to_owned(),
+            hosts: hosts.into_iter().map(str::to_owned).collect(),
+        }),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -132,7 +132,7 @@ impl InstanceIndex {
             return BTreeSet::new();
         }
         self.hosts_where(|index| {
-            index.names.contains(text) || index.uuids.lines().any(|uuid| uuid == text)
+            index.names.contains(text) || index.uuids.lines().any(|uuid| is_id_of(text, uuid))
         })
     }
 
@@ -229,4 +229,9 @@ impl InstanceIndex {
             .map(|index| index.host.as_str())
             .collect()
     }
+}
+
+/// Whether the text is this UUID, or the short ID that consists of its first eight characters.
+pub fn is_id_of(text: &str, uuid: &str) -> bool {
+    uuid == text || uuid.get(..8) == Some(text)
 }

@@ -32,4 +32,7 @@ pub struct FleetView {
     pub collectors: Vec<CollectorView>,
     /// Liveness, maintenance and identity of each host that runs an agent, by name.
     pub host_details: BTreeMap<String, HostDetails>,
+    /// What the caller knows to be wrong besides `problems`, such as a pause. A table begins with these.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
