@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use ha_decider_core::coverage::{HostFailure, Protection};
+use ha_decider_core::coverage::{HostFailure, Protection, Reason};
 use ha_decider_core::outages::{OutageCause, OutageState};
 use ha_decider_core::{Ending, Gate, GuestExcuse, InstanceState, Mode, NeedCode, Phase, Verdict};
 use ha_status::ProblemKind;
 use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 16] = [
     "../status",
     "../status/events",
     "../status/fleet",
@@ -19,7 +19,9 @@ const SOURCES: [&str; 14] = [
     "../status/query",
     "../status/text",
     "../standalone/demo",
+    "coverage_update.rs",
     "failover_events.rs",
+    "left_disabled.rs",
     "guest_account.rs",
     "incident_instances.rs",
     "incident_summary.rs",
@@ -96,4 +98,14 @@ fn the_code_uses_exactly_the_keys_of_the_catalogue() {
     }
     let different: Vec<_> = keys.symmetric_difference(&used).collect();
     assert!(different.is_empty(), "{different:?}");
+}
+
+#[test]
+fn every_coverage_finding_has_a_chinese_summary_and_remedy() {
+    for reason in Reason::ALL {
+        for group in ["finding", "fix"] {
+            let text = Language::Chinese.code(group, reason.as_str(), "");
+            assert!(!text.is_ascii(), "{group}-{reason}");
+        }
+    }
 }

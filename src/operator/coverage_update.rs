@@ -2,7 +2,29 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider::journal::DeciderStatus;
 use ha_decider_core::coverage::{Finding, HostRow, Protection, Reason, Summary};
+use ha_model::UtcTime;
+use ha_status::i18n::Language;
+
+/// The age at which a coverage report or an audit no longer counts. The leader makes both at least every five minutes.
+pub(crate) const REPORT_AGE_MAX_SECONDS: f64 = 900.0;
+
+/// Says why a report may no longer be true. `leader` is the status of the leading decider.
+pub(crate) fn why_outdated(
+    summary: &Summary,
+    leader: Option<&DeciderStatus>,
+    now: UtcTime,
+    language: Language,
+) -> Option<String> {
+    if now.seconds_since(summary.at) > REPORT_AGE_MAX_SECONDS {
+        Some(language.text("coverage-expired"))
+    } else if leader.is_some_and(|status| status.is_coverage_outdated) {
+        Some(language.text("coverage-outdated"))
+    } else {
+        None
+    }
+}
 
 /// Marks everything as unprotected. The last report outlives the deciders, and nothing is recovered without one.
 pub(crate) fn add_missing_decider(summary: &mut Summary, hosts: &mut [HostRow]) {

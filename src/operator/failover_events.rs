@@ -1,18 +1,21 @@
-//! Adds the decider's fences and the guests' outages to a list of events.
+//! Adds the decider's fences, the guests' outages and the operators' actions to a list of events.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use ha_decider::journal::{Journal, JournalError, OutageFilter};
+use ha_decider::journal::{Entry, Journal, JournalError, OutageFilter};
 use ha_decider_core::outages::{Outage, OutageState};
 use ha_model::{Name, UtcTime};
 use ha_status::i18n::{Language, tr};
 use ha_status::{Event, EventKind};
-use ha_support::text::printable;
+use ha_support::text::{printable, sanitize};
 
 /// The most outages that are turned into events. `compute-ha outages` lists them all.
 const OUTAGES_MAX: u32 = 20_000;
 
-/// The most instances that an event names.
+/// The most actions of operators that are turned into events.
+const ACTIONS_MAX: u32 = 20_000;
+
+/// The most instances or hosts that an event names.
 const NAMES_MAX: usize = 5;
 
 /// Adds the events of this period and host, and keeps `events` sorted newest first. A database without the decider's
@@ -32,11 +35,17 @@ pub(crate) async fn add(
         host,
         limit: OUTAGES_MAX,
     };
-    let (fences, outages) =
-        match tokio::try_join!(journal.fences(since, until), journal.outages(filter)) {
-            Err(JournalError::NotMigrated) => return Ok(()),
-            found => found?,
-        };
+    let (fences, outages, actions) = match tokio::try_join!(
+        journal.fences(since, until),
+        journal.outages(filter),
+        journal.actions((since, until), host, ACTIONS_MAX)
+    ) {
+        Err(JournalError::NotMigrated) => return Ok(()),
+        found => found?,
+    };
+    // One command for many hosts has an entry for each.
+    let commands = actions.chunk_by(|a, b| (a.at, &a.message) == (b.at, &b.message));
+    events.extend(commands.filter_map(|entries| action_event(language, entries)));
     for (id, fenced, at) in fences {
         if host.is_none_or(|host| host == fenced) {
             let fenced = printable(&fenced);
@@ -72,29 +81,48 @@ pub(crate) async fn add(
     Ok(())
 }
 
+/// Describes the entries of one command.
+fn action_event(language: Language, entries: &[Entry]) -> Option<Event> {
+    let first = entries.first()?;
+    let hosts = entries.iter().filter(|entry| !entry.host.is_empty());
+    let hosts: Vec<String> = hosts.map(|entry| printable(&entry.host)).collect();
+    let mut words = sanitize(&first.message);
+    if !hosts.is_empty() {
+        let names = language.short_list(hosts.iter().cloned(), NAMES_MAX);
+        words = tr!(language, "text-with-detail", text = names, detail = words);
+    }
+    let kind = EventKind::OperatorAction;
+    let mut event = Event::of_host(kind, first.at, None, String::new(), words);
+    event.hosts = hosts;
+    Some(event)
+}
+
+/// Describes outages that began together, and have all ended with a restart or all not.
 fn outage_event(language: Language, host: &str, at: UtcTime, outages: &[&Outage]) -> Event {
-    let named = outages.iter().take(NAMES_MAX);
-    let mut names = language.list(named.map(|outage| Name(&outage.name).to_string()));
-    if outages.len() > NAMES_MAX {
-        let count = outages.len() - NAMES_MAX;
-        names += &format!(" {}", tr!(language, "events-more", count = count));
-    }
-    let host = printable(host);
-    let mut words = tr!(language, "event-guests-down", names = names, host = &host);
-    let new_hosts: BTreeSet<&String> = outages
-        .iter()
-        .filter_map(|outage| outage.resumed_on.as_ref())
-        .collect();
-    if !new_hosts.is_empty() {
-        let hosts = language.list(
-            new_hosts
-                .into_iter()
-                .take(NAMES_MAX)
-                .map(|host| printable(host)),
-        );
-        words = tr!(language, "event-guests-back", outage = words, hosts = hosts);
-    }
+    let names = outages.iter().map(|outage| {
+        let name = Name(&outage.name).to_string();
+        match &outage.resumed_on {
+            Some(target) => tr!(
+                language,
+                "event-guest-on",
+                name = name,
+                host = printable(target)
+            ),
+            None => name,
+        }
+    });
+    let names = language.short_list(names, NAMES_MAX);
     let ends: Option<Vec<UtcTime>> = outages.iter().map(|outage| outage.ended_at).collect();
     let until = ends.and_then(|ends| ends.into_iter().max());
+    let key = if outages.iter().all(|outage| outage.resumed_on.is_some()) {
+        "event-guests-back"
+    } else {
+        "event-guests-down"
+    };
+    let host = printable(host);
+    let mut words = tr!(language, key, names = names, host = &host);
+    if until.is_none() {
+        words += &language.text("duration-ongoing");
+    }
     Event::of_host(EventKind::GuestsDown, at, until, host, words)
 }

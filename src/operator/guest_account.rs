@@ -5,9 +5,12 @@
 use std::collections::BTreeMap;
 
 use ha_decider_core::GuestAccount;
+use ha_model::UtcTime;
 use ha_status::i18n::{Language, tr};
 use ha_support::text::printable;
 use serde::Serialize;
+
+use crate::coverage_update::REPORT_AGE_MAX_SECONDS;
 
 /// What the latest audit of all instances has found. Each instance counts once.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -40,8 +43,17 @@ impl<'a> GuestAccountView<'a> {
     }
 }
 
+/// Whether the audit is too old to say anything about the guests now.
+pub(crate) fn is_stale(account: &GuestAccount, now: UtcTime) -> bool {
+    now.seconds_since(account.audited_at) > REPORT_AGE_MAX_SECONDS
+}
+
 /// Returns one sentence, which leaves out the counts that are zero except those of running and down guests.
-pub(crate) fn describe(account: &GuestAccount, language: Language) -> String {
+pub(crate) fn describe(account: &GuestAccount, now: UtcTime, language: Language) -> String {
+    let at = account.audited_at.to_second_text();
+    if is_stale(account, now) {
+        return tr!(language, "guests-stale", at = at);
+    }
     let mut parts = vec![tr!(language, "guests-running", count = account.running)];
     for (excuse, count) in &account.excused {
         let why = language.code("excuse", excuse.as_str(), excuse.as_str());
@@ -64,7 +76,6 @@ pub(crate) fn describe(account: &GuestAccount, language: Language) -> String {
         let names = language.list(names);
         tr!(language, "guests-down", count = account.down, names = names)
     });
-    let at = account.audited_at.to_second_text();
     tr!(
         language,
         "guests-audited",

@@ -9,6 +9,7 @@ use ha_decider_core::{Incident, Instance, InstanceState};
 use ha_status::i18n::{Language, tr};
 use ha_support::text::printable;
 
+use crate::durations;
 use crate::outages::to_tenths;
 
 /// The state of an instance that the incident has not tried to move.
@@ -69,14 +70,32 @@ pub(crate) fn account_for<'a>(
 impl InstanceAccount<'_> {
     /// The state of its evacuation, or [`STAYED`].
     pub(crate) fn state(&self) -> &'static str {
-        match self.evacuation {
+        match self.final_evacuation() {
             _ if self.outcome() == Some(OutageState::Deleted.as_str()) => {
                 InstanceState::Deleted.as_str()
             }
             Some(instance) => instance.state.as_str(),
             None if self.has_resumed_elsewhere() => InstanceState::Moved.as_str(),
+            None if self.is_left_in_flight() => InstanceState::Unanswered.as_str(),
             None => STAYED,
         }
+    }
+
+    /// The evacuation, unless the incident was closed while that was only planned, or under way.
+    fn final_evacuation(&self) -> Option<&Instance> {
+        let instance = self.evacuation?;
+        let is_dropped = instance.state == InstanceState::Planned && self.incident.closed.is_some();
+        (!is_dropped && !self.is_left_in_flight()).then_some(instance)
+    }
+
+    /// Whether the incident was closed before Nova had finished the evacuation.
+    fn is_left_in_flight(&self) -> bool {
+        let state = self.evacuation.map(|instance| instance.state);
+        let is_in_flight = matches!(
+            state,
+            Some(InstanceState::Requested | InstanceState::Moving)
+        );
+        is_in_flight && self.incident.closed.is_some()
     }
 
     /// Whether its guest ran again on another host, as after an evacuation by someone else.
@@ -134,7 +153,7 @@ impl InstanceAccount<'_> {
 
     /// Describes the outcome; empty if the state says it all.
     pub(crate) fn describe_outcome(&self, language: Language) -> String {
-        let seconds = format!("{:.0}", self.downtime_seconds().unwrap_or_default());
+        let time = durations::exact(self.downtime_seconds().unwrap_or_default());
         match (self.outages.last(), self.outcome()) {
             (Some(outage), _) => match outage.state {
                 OutageState::Down => tr!(
@@ -144,10 +163,10 @@ impl InstanceAccount<'_> {
                 ),
                 OutageState::RanAgain => {
                     let host = printable(outage.resumed_on.as_deref().unwrap_or("?"));
-                    tr!(language, "guest-ran-again", seconds = seconds, host = host)
+                    tr!(language, "guest-ran-again", time = time, host = host)
                 }
-                OutageState::Stopped => tr!(language, "guest-stopped", seconds = seconds),
-                OutageState::Deleted => tr!(language, "guest-deleted", seconds = seconds),
+                OutageState::Stopped => tr!(language, "guest-stopped", time = time),
+                OutageState::Deleted => tr!(language, "guest-deleted", time = time),
             },
             (None, Some("kept_running")) => language.text("guest-kept-running"),
             (None, Some("not_running")) => language.text("guest-not-running"),

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_decider::journal::{Journal, JournalError, OutageFilter};
 use ha_decider_core::outages::Outage;
-use ha_model::{Name, UtcTime, as_text, parse_time_range};
+use ha_model::{Direction, Name, UtcTime, as_text, parse_time, parse_time_range};
 use ha_status::query::{Answer, Column, Format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
+
+use crate::durations;
 
 /// The most outages in one report. A larger selection is refused, so that no total is ever incomplete.
 const OUTAGES_MAX: u32 = 100_000;
@@ -22,8 +24,8 @@ const COLUMNS: &[Column] = &[
     Column::new("cause", "Cause"),
     Column::new("started_at", "Began (UTC)"),
     Column::not_in_tables("ended_at"),
-    Column::new("seconds", "Seconds"),
-    Column::not_in_tables("seconds_in_period"),
+    Column::new("seconds", "Down for"),
+    Column::new("seconds_in_period", "In period"),
     Column::new("state", "State"),
     Column::new("resumed_on", "On"),
     Column::new("incident", "Incident"),
@@ -43,6 +45,10 @@ pub(crate) struct OutageQuery {
     /// End of the period, in the same format [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) until: Option<String>,
+
+    /// A calendar month in UTC, such as 2027-01, instead of --since and --until
+    #[arg(long, value_name = "YYYY-MM", conflicts_with_all = ["since", "until"])]
+    pub(crate) month: Option<String>,
 
     /// Only the instance with this UUID or its first eight characters, or those with this name
     #[arg(long)]
@@ -110,7 +116,7 @@ pub(crate) struct OutageView {
     /// The whole duration so far, without the guest's own boot.
     pub(crate) seconds: f64,
     /// The part of the duration that lies in the period.
-    seconds_in_period: f64,
+    pub(crate) seconds_in_period: f64,
     /// `down`, `ran_again`, `stopped` by its owner, or `deleted`.
     pub(crate) state: &'static str,
     /// The host on which the guest ran again.
@@ -121,12 +127,28 @@ pub(crate) struct OutageView {
 }
 
 impl OutageQuery {
+    fn period(&self, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
+        let since = given(self.since.as_ref());
+        let until = given(self.until.as_ref());
+        let Some(month) = given(self.month.as_ref()) else {
+            return parse_time_range(since.unwrap_or("30d"), until.unwrap_or("0s"), now)
+                .map_err(|error| error.to_string());
+        };
+        if since.or(until).is_some() {
+            return Err("give either a month, or since and until".to_owned());
+        }
+        let invalid = |_| format!("invalid month {}: expected YYYY-MM", Name(month));
+        let start = parse_time(&format!("{month}-01"), now, Direction::Past).map_err(invalid)?;
+        if start > now {
+            return Err(format!("the month {} has not begun", Name(month)));
+        }
+        let end = parse_time("+1 month", start, Direction::Future).map_err(invalid)?;
+        Ok((start, end))
+    }
+
     pub(crate) async fn read(&self, journal: &Journal) -> Result<OutageReport, ReportError> {
         let now = journal.now().await?;
-        let since = given(self.since.as_ref()).unwrap_or("30d");
-        let until = given(self.until.as_ref()).unwrap_or("0s");
-        let (since, until) = parse_time_range(since, until, now)
-            .map_err(|error| ReportError::InvalidQuery(error.to_string()))?;
+        let (since, until) = self.period(now).map_err(ReportError::InvalidQuery)?;
         let filter = OutageFilter {
             since,
             until: until.min(now),
@@ -248,6 +270,11 @@ impl OutageView {
         let cell = |column: &Column| match fields.get_mut(column.name).map(Value::take) {
             _ if format == Format::Table && column.name == "started_at" => {
                 self.started_at.to_second_text().into()
+            }
+            Some(Value::Number(number))
+                if format == Format::Table && column.name.starts_with("seconds") =>
+            {
+                durations::exact(number.as_f64().unwrap_or_default()).into()
             }
             Some(Value::Null) if format == Format::Table => "".into(),
             value => value.unwrap_or_default(),

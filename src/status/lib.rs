@@ -27,7 +27,7 @@ pub use events::details::{add_storage_details, hosts_that_lost_storage};
 pub use events::event::{Event, EventKind};
 pub use fleet::details::HostDetails;
 pub use fleet::host_state::HostState;
-pub use fleet::instance_index::{InstanceIndex, InstancePage};
+pub use fleet::instance_index::{InstanceIndex, InstancePage, is_id_of};
 pub use fleet::rows::gateway_status;
 pub use fleet::selection::{Selection, instances_in};
 pub use fleet::snapshot::FleetView;

@@ -132,6 +132,7 @@ pub fn assess(input: &Input) -> Coverage {
 }
 
 /// Updates a published report with the currently open incidents, because no new report is computed during a failover.
+/// `rows` need include only the incidents' hosts.
 pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
     let open: BTreeMap<&String, &Incident> = open
         .iter()
@@ -141,16 +142,14 @@ pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incide
     for row in rows.iter_mut() {
         if let Some(incident) = open.get(&row.host) {
             row.findings = vec![host::open_incident(incident)];
-            row.protection = worst(&row.findings);
+            let protection = worst(&row.findings);
+            summary.hosts.shift(row.protection, protection);
+            row.protection = protection;
             for instance in &mut row.instances {
-                instance.protection = row.protection;
+                summary.instances.shift(instance.protection, protection);
+                instance.protection = protection;
             }
         }
-    }
-    if !open.is_empty() {
-        let instances = rows.iter().flat_map(|row| &row.instances);
-        summary.instances = instances.map(|row| row.protection).collect();
-        summary.hosts = rows.iter().map(|row| row.protection).collect();
     }
 }
 

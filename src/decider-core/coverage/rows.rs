@@ -119,18 +119,29 @@ impl Counts {
             Protection::Unprotected => self.unprotected,
         }
     }
+
+    /// Counts one host or instance under another protection.
+    pub(super) fn shift(&mut self, from: Protection, to: Protection) {
+        let count = self.get_mut(from);
+        *count = count.saturating_sub(1);
+        *self.get_mut(to) += 1;
+    }
+
+    fn get_mut(&mut self, protection: Protection) -> &mut usize {
+        match protection {
+            Protection::Protected => &mut self.protected,
+            Protection::Unverified => &mut self.unverified,
+            Protection::NeedsApproval => &mut self.needs_approval,
+            Protection::Unprotected => &mut self.unprotected,
+        }
+    }
 }
 
 impl FromIterator<Protection> for Counts {
     fn from_iter<I: IntoIterator<Item = Protection>>(protections: I) -> Self {
         let mut counts = Counts::default();
         for protection in protections {
-            match protection {
-                Protection::Protected => counts.protected += 1,
-                Protection::Unverified => counts.unverified += 1,
-                Protection::NeedsApproval => counts.needs_approval += 1,
-                Protection::Unprotected => counts.unprotected += 1,
-            }
+            *counts.get_mut(protection) += 1;
         }
         counts
     }

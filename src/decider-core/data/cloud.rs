@@ -39,6 +39,17 @@ pub struct Service {
     pub masakari: Option<MasakariClaim>,
 }
 
+/// A host whose service the decider has disabled, and will not enable again.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LeftDisabled {
+    /// The agent's name.
+    pub host: String,
+    pub nova_host: String,
+    /// The closed incident for which it was disabled.
+    pub incident: u64,
+    pub is_forced_down: bool,
+}
+
 /// Why the decider must leave a host to Masakari. Two evacuations of one instance would damage it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

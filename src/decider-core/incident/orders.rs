@@ -388,11 +388,16 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     // needs it only if the decider has started a maintenance, because the host may be switched off when that ends.
     turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
     drain_order::record_declined(turn, incident);
-    turn.close_incident(incident, Ending::Abandoned, format!("ordered by {by}"));
-    describe_what_is_left(turn, incident)
+    let dangers = describe_dangers_of_boot(turn, incident);
+    turn.close_incident(
+        incident,
+        Ending::Abandoned,
+        format!("ordered by {by}{dangers}"),
+    );
+    describe_what_is_left(turn, incident) + &dangers
 }
 
-/// Tells the operator what an abandoned incident leaves as it is, and whether starting the host is dangerous.
+/// Tells the operator what an abandoned incident leaves as it is.
 fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
     let id = incident.id;
     let host = &incident.host;
@@ -406,6 +411,12 @@ fn describe_what_is_left(turn: &Turn<'_>, incident: &Incident) -> String {
     if turn.case.record.has_maintenance {
         text += "; the drain's maintenance ends";
     }
+    text
+}
+
+/// Returns a sentence for each reason why starting the host is dangerous, each preceded by a full stop.
+fn describe_dangers_of_boot(turn: &Turn<'_>, incident: &Incident) -> String {
+    let mut text = String::new();
     if let Some(problem) = describe_queue_risk(incident) {
         let purge = queued::purge_advice(turn, incident);
         text += &format!(". Before the host starts, and {purge}: {problem}");

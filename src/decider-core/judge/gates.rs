@@ -598,10 +598,10 @@ fn check_operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     match case.mode() {
         Mode::Approve => closed(Cause::ApproveMode),
         Mode::Observe | Mode::Auto if case.ceph_clients == CephClients::Gone => Ok(format!(
-            "no approval is required{}",
+            "the mode and the evidence need no approval{}",
             case.ceph_clients.remark()
         )),
-        Mode::Observe | Mode::Auto => Ok("no approval is required".to_owned()),
+        Mode::Observe | Mode::Auto => Ok("the mode and the evidence need no approval".to_owned()),
     }
 }
 

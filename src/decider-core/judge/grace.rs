@@ -67,10 +67,15 @@ impl Period {
             length = length.max(BOOT_TIME);
         }
         let mut remaining = usual.remaining;
+        let elapsed = elapsed_in_long_period(case, verdict, failure_age);
         if case.approver().is_some() {
-            notes.push("cut short by the approval".to_owned());
+            let incident = case.incident.as_ref();
+            let approval = incident.and_then(|incident| incident.approval.as_ref());
+            let approved_for = approval.map(|approval| between(approval.at, case.at));
+            if elapsed.saturating_sub(approved_for.unwrap_or_default()) < length {
+                notes.push("cut short by the approval".to_owned());
+            }
         } else {
-            let elapsed = elapsed_in_long_period(case, verdict, failure_age);
             remaining = remaining.max(length.saturating_sub(elapsed));
         }
         Period {

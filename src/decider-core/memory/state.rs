@@ -12,7 +12,7 @@ use super::requests::Requests;
 use super::services::Services;
 use super::sessions::SessionHistory;
 use super::watch::{Watch, WatchedHost};
-use crate::{Crash, GuestAccount, Stored};
+use crate::{Crash, GuestAccount, LeftDisabled, Stored};
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -114,6 +114,26 @@ impl State {
     /// What the latest audit of this leader has found.
     pub fn guest_account(&self) -> Option<&GuestAccount> {
         self.watch.auditing.account.as_ref()
+    }
+
+    /// The hosts whose Nova service is still disabled for an incident that has been closed, as after `abandon`.
+    pub fn hosts_left_disabled(&self) -> Vec<LeftDisabled> {
+        let mut hosts = Vec::new();
+        for (host, history) in &self.services.by_host {
+            let service = &history.service;
+            if let Some(incident) = service.disabling_incident()
+                && !self.stored.incidents.contains_key(host)
+                && self.services.shows_own_changes()
+            {
+                hosts.push(LeftDisabled {
+                    host: host.clone(),
+                    nova_host: service.host.clone(),
+                    incident,
+                    is_forced_down: service.is_forced_down,
+                });
+            }
+        }
+        hosts
     }
 
     /// Why the latest attempt to list Nova's services failed.

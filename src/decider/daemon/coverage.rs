@@ -21,12 +21,11 @@ use ha_decider_core::coverage::{
     self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
     Protection, Reason,
 };
-use ha_decider_core::{Facts, Failure, Mode, Order, Phase, Policy, State};
+use ha_decider_core::{Excuse, Facts, Failure, Mode, Order, Phase, Policy, State};
 use ha_model::Secret;
 use ha_support::clock;
 use ha_support::log::{Chain, or_warn};
 use ha_support::metrics::{self, metrics};
-use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
 
 use super::audit::{Listing, PendingAudit};
@@ -43,8 +42,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// The longest pause between scheduled reports.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
-/// How long after a change of a fence device the next report starts. The delay lets one report cover several changes.
-const DEVICE_CHANGE_DELAY: Duration = Duration::from_secs(10);
+/// How long after a change that outdates the report the next one starts. The delay lets it cover several changes.
+const CHANGE_DELAY: Duration = Duration::from_secs(10);
 
 /// Maximum number of rows and instances per transaction. A transaction locks the lease row, so a large transaction
 /// could delay a decision step.
@@ -89,8 +88,12 @@ pub(super) struct Schedule {
     pub(super) audit: Option<PendingAudit>,
     /// Whether an operator has asked for a report that has not been started yet.
     is_requested: bool,
-    /// Whether a fence device has changed since the running report began.
-    has_device_changed_during_report: bool,
+    /// Whether something has changed since the latest report began.
+    has_changed: bool,
+    /// Whether the running report is the first to include such a change.
+    is_renewing: bool,
+    /// A hash of the operators' settings after the previous step; see [`hash_settings`].
+    settings: Option<u64>,
     /// The report that is being computed, if any.
     running: Option<RunningReport>,
     /// The hashes of the published rows. They are None until the term's first report has been published, while the
@@ -157,22 +160,26 @@ pub struct Job {
 }
 
 impl Schedule {
-    /// Schedules an early report, because a fence device has changed.
-    pub(super) fn note_device_change(&mut self) {
-        if self.running.is_some() {
-            // The running report does not see the change, so another one is scheduled once it has finished.
-            self.has_device_changed_during_report = true;
-        } else {
+    /// Schedules an early report, because something that it describes has changed.
+    pub(super) fn note_change(&mut self) {
+        self.has_changed = true;
+        // A running report does not see the change, so another one is scheduled once it has finished.
+        if self.running.is_none() {
             self.bring_next_report_forward();
         }
     }
 
-    /// Makes the next report due within [`DEVICE_CHANGE_DELAY`]. The term's first report, and the retry after a failure
+    /// Whether the published report lacks a change.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.has_changed || self.is_renewing
+    }
+
+    /// Makes the next report due within [`CHANGE_DELAY`]. The term's first report, and the retry after a failure
     /// to publish, keep their time.
     fn bring_next_report_forward(&mut self) {
         let has_published_rows = self.digests.is_some();
         if has_published_rows && let Some(due) = self.due {
-            self.due = Some(due.min(clock::now() + DEVICE_CHANGE_DELAY));
+            self.due = Some(due.min(clock::now() + CHANGE_DELAY));
             self.awaits_audit = false;
         }
     }
@@ -190,6 +197,14 @@ impl Schedule {
     ) {
         self.collect_finished_report(facts.decider.has_nova);
         self.reschedule_after_recovery(state);
+        let settings = hash_settings(&setup.policy, state, facts);
+        if self
+            .settings
+            .replace(settings)
+            .is_some_and(|old| old != settings)
+        {
+            self.note_change();
+        }
 
         if has_refresh_command(facts) {
             self.is_requested = true;
@@ -209,6 +224,7 @@ impl Schedule {
 
         if is_wanted {
             self.is_requested = false;
+            self.is_renewing |= std::mem::take(&mut self.has_changed);
             // This is the time of the retry if the report cannot be started. A finished report replaces it.
             self.due = Some(clock::now() + PAUSE_MAX);
         }
@@ -243,7 +259,7 @@ impl Schedule {
         };
         let joined = running.thread.join();
         let Some(finished) = joined.unwrap_or_else(|_| Some(ReportResult::default())) else {
-            self.apply_device_change();
+            self.apply_change();
             return;
         };
 
@@ -251,17 +267,18 @@ impl Schedule {
         self.digests = finished.digests;
         self.due = Some(clock::now() + pause);
         self.awaits_audit = finished.error.is_none();
-        self.apply_device_change();
+        self.apply_change();
 
         update_metrics(finished.figures.as_ref(), has_nova);
         self.error = finished.error;
         if let Some(figures) = finished.figures {
+            self.is_renewing = false;
             self.blockers = figures.blockers;
         }
     }
 
-    fn apply_device_change(&mut self) {
-        if std::mem::take(&mut self.has_device_changed_during_report) {
+    fn apply_change(&mut self) {
+        if self.has_changed {
             self.bring_next_report_forward();
         }
     }
@@ -454,8 +471,8 @@ impl Job {
     /// Lists the published rows without their hashes. Every row is then written again, and the rows of hosts that are
     /// gone can still be deleted.
     async fn list_published_rows(&self) -> Result<Digests, JournalError> {
-        let rows = self.journal.published::<IgnoredAny>(HOST_KIND).await?;
-        Ok(rows.into_iter().map(|(name, ..)| (name, None)).collect())
+        let names = self.journal.published_names(HOST_KIND).await?;
+        Ok(names.into_iter().map(|name| (name, None)).collect())
     }
 }
 
@@ -484,6 +501,25 @@ impl Figures {
         }
         figures
     }
+}
+
+/// Hashes what operators can change at any time: the modes, the stop file, the pause, and the hosts in maintenance.
+fn hash_settings(policy: &Policy, state: &State, facts: &Facts) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let pause = &state.stored().fleet.pause;
+    (
+        policy.mode,
+        &policy.cluster_modes,
+        facts.decider.is_stopped,
+        pause,
+    )
+        .hash(&mut hasher);
+    for (name, host) in &facts.hosts {
+        if host.excuse == Some(Excuse::Maintenance) {
+            name.hash(&mut hasher);
+        }
+    }
+    hasher.finish()
 }
 
 /// Whether an operator has asked for a new report.

@@ -237,6 +237,11 @@ impl Leadership {
                 .map_or(0, |term| term.hosts_in_shared_outage),
             blockers: self.blockers().to_vec(),
             guests: state.and_then(State::guest_account).cloned(),
+            left_disabled: state.map(State::hosts_left_disabled).unwrap_or_default(),
+            is_coverage_outdated: self
+                .term
+                .as_ref()
+                .is_some_and(|term| term.coverage.is_outdated()),
         };
         let is_due = match &self.announced {
             Some(last) => last.status != status || clock::now() >= last.repeat_at,

@@ -165,7 +165,7 @@ impl Term {
     /// Keeps the parts of a committed report that later steps need, and returns the rest for the caller to act on.
     fn adopt_report(&mut self, report: Report, actions: Vec<Request>) -> CommittedStep {
         if has_device_event(&report) {
-            self.coverage.note_device_change();
+            self.coverage.note_change();
         }
         self.hosts_in_shared_outage = count_hosts_in_shared_outage(&report);
         self.relied_on = report.relied_on;

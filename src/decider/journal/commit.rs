@@ -116,9 +116,9 @@ async fn add_open_incidents(
 
 /// Appends the events to the journal. A basis that several events share is stored only once.
 ///
-/// Only the leader inserts rows, so it assigns the IDs itself. On Galera, auto-increment IDs would not match the
-/// insertion order.
-async fn store_events(
+/// The caller has locked the lease's row, so it can assign the IDs itself. On Galera, auto-increment IDs would not
+/// match the insertion order.
+pub(super) async fn store_events(
     session: &mut DbSession,
     token: u64,
     events: &[Event],

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ha_db::error::StoreError;
 use ha_db::session::{FromRow, OnConflict, SqlRow, SqlTable, table, values};
 use ha_decider_core::coverage::Blocker;
-use ha_decider_core::{GuestAccount, Mode};
+use ha_decider_core::{GuestAccount, LeftDisabled, Mode};
 use ha_model::{UtcTime, as_text};
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,11 @@ pub struct DeciderStatus {
     /// What the leader's latest audit has found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guests: Option<GuestAccount>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_disabled: Vec<LeftDisabled>,
+    /// Whether a pause, a maintenance or a fence device has changed since the latest coverage report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_coverage_outdated: bool,
 }
 
 /// A decider that has announced itself within [`LEASE_DURATION`].

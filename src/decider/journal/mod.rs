@@ -20,6 +20,7 @@
 //! | `outages` | the guests' outages |
 //! | `prune` | deletion of old entries |
 
+mod actions;
 mod amendments;
 mod columns;
 mod commit;

@@ -68,6 +68,32 @@ impl Journal {
         Ok(documents)
     }
 
+    /// The names of all documents of one kind.
+    pub async fn published_names(&self, kind: &str) -> Result<Vec<String>, JournalError> {
+        let sql = "SELECT name FROM ha_decider_data WHERE kind = ?";
+        query!(self.reader, |session| {
+            Ok(session
+                .fetch_all(READ_OPERATION, sql, values![kind])
+                .await?)
+        })
+    }
+
+    /// Those of the named documents that exist.
+    pub async fn published_some<T: DeserializeOwned>(
+        &self,
+        kind: &str,
+        names: &[&str],
+    ) -> Result<Vec<T>, JournalError> {
+        let sql = "SELECT name, body FROM ha_decider_data WHERE kind = ? AND name IN (*)";
+        let rows: Vec<(String, String)> = query!(self.reader, |session| {
+            Ok(session
+                .fetch_for(READ_OPERATION, sql, values![kind], names)
+                .await?)
+        })?;
+        let decode = |(name, body): &(String, String)| decode_body(kind, name, body);
+        rows.iter().map(decode).collect()
+    }
+
     /// One document, with the time of its last update.
     pub async fn published_one<T: DeserializeOwned>(
         &self,

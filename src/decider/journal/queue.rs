@@ -102,8 +102,13 @@ impl Journal {
         let mut commands = Vec::new();
         for (id, json) in rows {
             let id = id.cast_unsigned();
-            match serde_json::from_str(&json) {
-                Ok(command) => commands.push(Command { id, ..command }),
+            match serde_json::from_str::<Command>(&json) {
+                Ok(command) => commands.push(Command {
+                    id,
+                    // Messages quote the reason, and mark our own commands with backticks.
+                    reason: command.reason.replace('`', "'"),
+                    ..command
+                }),
                 Err(error) => self.refuse_unreadable(id, &error).await?,
             }
         }

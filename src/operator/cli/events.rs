@@ -1,16 +1,19 @@
-//! `compute-ha events`: lists state changes, fences, outages and Nova's notifications in a time range.
+//! `compute-ha events`: lists state changes, fences, outages, operators' actions and Nova's notifications in a time range.
 
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_decider::journal::Journal;
-use ha_model::{Resolved, TimeRangeError, parse_time_range};
+use ha_model::{ChangeRow, TimeRangeError, meters, parse_time_range};
+use ha_status::Event;
 use ha_status::i18n::Language;
-use ha_status::{Contested, Event};
 use ha_support::clock;
+use ha_support::text::printable;
 
+use super::host_name::stored_among;
 use super::{Failure, with_database};
-use crate::{failover_events, fleet_status};
+use crate::event_list::{EventFilter, EventSources};
+use crate::fleet_status;
 
 /// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
@@ -68,53 +71,35 @@ async fn read_events(
     journal: &Journal,
     args: &EventsArgs,
 ) -> Result<Vec<Event>, Failure> {
-    let status = fleet_status::read(database).await?;
     // `run` has validated the range against the local clock. Evaluate it again, because the stored times come from the
     // database's clock.
-    let empty_range = (status.now, status.now);
-    let range = parse_time_range(&args.since, &args.until, status.now).unwrap_or(empty_range);
-    let (_, until) = range;
-    // `host_name` returns the spelling under which the host is stored.
-    let host = match args.host.as_deref() {
-        Some(name) => Some(status.host_name(name).map_err(|why| why.to_string())?),
-        None => None,
-    };
-    let changes = database.changes(range, host).await?;
-    let changes = database.with_gaps_of_others(&changes, host).await?;
-    let notifications = database.notifications(range).await?;
-    let language = Language::English;
-    let mut events = ha_status::events(
-        language,
-        &status,
-        &status.problems,
+    let now = database.now().await?;
+    let range = parse_time_range(&args.since, &args.until, now).unwrap_or((now, now));
+    let names = database.known_names().await?;
+    let host = args.host.as_ref().map(|name| stored_among(&names, name));
+    let host = host.transpose().map_err(|why| why.to_string())?;
+    let filter = EventFilter {
         range,
-        host,
-        &changes,
-        &notifications,
-    );
-    // The details of a storage loss need the host's instances, which the status may lack.
-    let lost_hosts: Vec<String> = ha_status::hosts_that_lost_storage(&events)
-        .into_iter()
-        .map(str::to_owned)
-        .collect();
-    if !lost_hosts.is_empty() {
-        let (hosts, liveness) =
-            fleet_status::read_agents(database, &lost_hosts, &Contested::default()).await?;
-        ha_status::add_storage_details(
-            language,
-            &hosts.into_fleet(liveness),
-            &mut events,
-            &changes,
-            until,
-        );
+        host: host.as_deref(),
+    };
+    let changes = database.changes(range, filter.host).await?;
+    // Only the other hosts show whether a collector has caused a gap in this one's reporting.
+    let is_gap = |row: &ChangeRow| row.meter == meters::HEARTBEAT.name && row.before.is_some();
+    let view = if host.is_some() && !changes.iter().any(is_gap) {
+        fleet_status::read_hosts(database, host.as_slice(), &names).await?
+    } else {
+        fleet_status::read_notable(database, host.as_slice()).await?
+    };
+    let sources = EventSources {
+        database,
+        journal,
+        view: &view,
+        problems: &view.problems,
+        language: Language::English,
+    };
+    let events = sources.read(filter, &changes).await?;
+    match filter.unknown_host(&view, &events) {
+        Some(host) => Err(format!("unknown host {}", printable(host)).into()),
+        None => Ok(events),
     }
-    failover_events::add(&mut events, journal, language, range, host).await?;
-    // A host that is not in the current state may still have events, so its name alone is not an error.
-    if let Some(host) = host
-        && status.resolve(host) == Resolved::Unknown
-        && events.is_empty()
-    {
-        return Err(format!("unknown host {host}").into());
-    }
-    Ok(events)
 }

@@ -102,11 +102,9 @@ pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonErro
             check.map_err(|why| DaemonError::failed(what, why))?;
         }
         let hosts: Vec<String> = hosts.into_iter().collect();
-        let database = Database::open(&settings.database.connection);
-        let outcomes = with_database(what, database, async |database| {
-            change_maintenance(database, settings, &hosts, args).await
-        })
-        .await?;
+        let outcomes = change_maintenance(settings, &hosts, args)
+            .await
+            .map_err(|why| DaemonError::failed(what, why))?;
         log(settings, || {
             for Outcome { host, message, .. } in
                 outcomes.iter().filter(|outcome| outcome.is_changed)
@@ -183,16 +181,16 @@ struct Outcome {
     message: String,
 }
 
-/// Starts or ends the maintenance of all `hosts` in one transaction.
+/// Starts or ends the maintenance of all `hosts`, and journals it, in one transaction.
 async fn change_maintenance(
-    database: &Database,
     settings: &Settings,
     hosts: &[String],
     args: &MaintenanceArgs,
 ) -> Result<Vec<Outcome>, Failure> {
-    let period = requested_period(settings, args, database.now().await?)?;
+    let journal = Journal::new(&settings.database.connection)?;
+    let period = requested_period(settings, args, journal.now().await?)?;
     let (changed, new_state) = if let Some(period) = period {
-        database.start_maintenance(hosts, &period).await?;
+        journal.start_maintenance(hosts, &period).await?;
         let until = period.until.to_second_text();
         let reason = printable(&period.reason);
         (
@@ -200,9 +198,10 @@ async fn change_maintenance(
             format!("in maintenance until {until} UTC: {reason}"),
         )
     } else {
-        let ended = database.end_maintenance(hosts).await?;
+        let ended = journal.end_maintenance(hosts, &operator(settings)).await?;
         (ended, "no longer in maintenance".to_owned())
     };
+    journal.close().await;
     let outcomes = hosts.iter().map(|name| {
         let is_changed = changed.contains(name);
         let state = if is_changed {

@@ -10,6 +10,7 @@ pub mod history;
 mod host_name;
 pub mod import_devices;
 pub mod init;
+mod journal_status;
 pub mod key;
 pub mod listen;
 pub mod maintenance;

@@ -1,6 +1,5 @@
 //! `compute-ha status`: shows current problems and the state of every host.
 
-use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -8,29 +7,27 @@ use ha_app::format::{self, Format};
 use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
-use ha_decider::journal::{Journal, JournalError, RunningDecider};
-use ha_decider_core::{GuestAccount, Incident, Pause};
 use ha_model::Secret;
 use ha_status::FleetView;
 use ha_status::i18n::Language;
 use ha_status::table::{render_overview, render_problems, render_status};
 use ha_support::log::Chain;
 use ha_support::printer::{Printer, TableOptions, Tone};
-use ha_support::text::sanitize;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::failover::pause;
 use super::host_name::resolve_among;
-use super::with_database;
+use super::journal_status::JournalStatus;
+use super::{Failure, with_database};
 use crate::fleet_status;
 use crate::guest_account::{self, GuestAccountView};
-use crate::incident_summary::{FleetWithIncidents, needs_operator_urgently, summarize};
+use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// The arguments of `compute-ha status`.
 #[derive(Debug, clap::Args)]
 pub struct StatusArgs {
-    /// List only these hosts, with their details
+    /// Show only these hosts, with their details and problems
     #[arg(value_name = "HOST", conflicts_with = "problems")]
     hosts: Vec<String>,
 
@@ -38,7 +35,7 @@ pub struct StatusArgs {
     #[arg(long, conflicts_with = "problems")]
     details: bool,
 
-    /// Show only problems; exit 3 if any is urgent or failover is paused, 0 otherwise, and 1 if the status cannot be read
+    /// Show only problems; exit 3 if any is urgent, or failover is paused or has no leader, 0 otherwise, and 1 if the status cannot be read
     #[arg(long)]
     problems: bool,
 
@@ -63,15 +60,10 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
                 result = watch(connection, args, seconds) => result,
             };
         }
-        let view = fleet_for(connection, args).await?;
-        let journal_status = JournalStatus::read(connection).await?;
-        output::write(&render_output(&view, &journal_status, args)?)?;
-        let is_urgent = view.problems.iter().any(|problem| problem.urgent)
-            || journal_status
-                .open_incidents
-                .iter()
-                .any(needs_operator_urgently)
-            || journal_status.is_failover_paused();
+        let (view, journal_status) = read(connection, args).await?;
+        print(&view, &journal_status, args)?;
+        let is_urgent =
+            view.problems.iter().any(|problem| problem.urgent) || journal_status.is_urgent();
         if args.problems && is_urgent {
             // This error sets exit code 3, and prints nothing.
             Err(DaemonError::Unwell)
@@ -86,170 +78,64 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
     loop {
         ticks.tick().await;
         // Show a database error, for example during a restart, and retry at the next tick.
-        let text =
-            match tokio::try_join!(fleet_for(connection, args), JournalStatus::read(connection)) {
-                Ok((view, journal_status)) => render_output(&view, &journal_status, args)?,
-                Err(error) => format!("{}\n", Chain(&error)),
-            };
+        let status = read(connection, args).await;
         if io::stdout().is_terminal() && args.format == Format::Table {
-            output::stream(&on_clear_screen(&text))?;
-        } else {
-            output::stream(&text)?;
+            output::stream(&on_clear_screen(""))?;
+        }
+        match status {
+            Ok((view, journal_status)) => print(&view, &journal_status, args)?,
+            Err(error) => output::stream(&format!("{}\n", Chain(&error)))?,
         }
     }
 }
 
-/// Reads the fleet's status, and leaves only the named hosts in its lists. The problems stay those of the whole fleet.
-async fn fleet_for(connection: &Secret, args: &StatusArgs) -> Result<FleetView, DaemonError> {
-    let mut view = read_for_format(connection, args).await?;
-    if args.hosts.is_empty() {
-        return Ok(view);
-    }
-    let hosts = view.hosts.iter().map(|host| host.host.as_str());
-    let known = hosts.chain(
-        view.observers
-            .iter()
-            .map(|observer| observer.observer.as_str()),
-    );
-    let named: Result<Vec<String>, _> = args
-        .hosts
-        .iter()
-        .map(|name| resolve_among(known.clone(), name, "unknown host"))
-        .collect();
-    let named = named.map_err(|why| DaemonError::failed("reading host status", why))?;
-    view.hosts.retain(|host| named.contains(&host.host));
-    view.observers
-        .retain(|observer| named.contains(&observer.observer));
-    view.instances
-        .retain(|instance| named.contains(&instance.host));
-    Ok(view)
+/// Reads the status of the fleet, or of the named hosts.
+async fn read(
+    connection: &Secret,
+    args: &StatusArgs,
+) -> Result<(FleetView, JournalStatus), DaemonError> {
+    let mut journal_status = JournalStatus::read(connection).await?;
+    let database = Database::open_read_only(connection);
+    let mut view = with_database("reading host status", database, async |database| {
+        read_view(database, &mut journal_status, args).await
+    })
+    .await?;
+    view.warnings = journal_status.warnings(view.now);
+    Ok((view, journal_status))
 }
 
-/// Reads as much of the fleet's status as the output shows. Only the whole status as JSON lists every instance.
-async fn read_for_format(connection: &Secret, args: &StatusArgs) -> Result<FleetView, DaemonError> {
-    if args.problems || args.format == Format::Table {
-        return fleet(connection).await;
-    }
-    let database = Database::open_read_only(connection);
-    with_database(
-        "reading host status",
-        database,
-        fleet_status::read_with_instances,
-    )
-    .await
+/// Reads only as much as the output shows. With named hosts, it also removes the others from `journal_status`.
+async fn read_view(
+    database: &Database,
+    journal_status: &mut JournalStatus,
+    args: &StatusArgs,
+) -> Result<FleetView, Failure> {
+    let view = if !args.hosts.is_empty() {
+        let names = database.known_names().await?;
+        let known = names.hosts();
+        let resolve = |name: &String| resolve_among(known.iter().copied(), name, "unknown host");
+        let hosts: Vec<String> = args.hosts.iter().map(resolve).collect::<Result<_, _>>()?;
+        journal_status.retain_hosts(&hosts);
+        fleet_status::read_hosts(database, &hosts, &names).await
+    } else if args.format == Format::Json && !args.problems {
+        fleet_status::read_with_instances(database).await
+    } else if args.details {
+        fleet_status::read(database).await
+    } else {
+        let incidents = journal_status.open_incidents.iter();
+        let hosts: Vec<String> = incidents.map(|incident| incident.host.clone()).collect();
+        fleet_status::read_notable(database, &hosts).await
+    };
+    Ok(view?)
 }
 
 /// Reads the fleet's current status from the database, for [`render_status`].
 pub async fn fleet(connection: &Secret) -> Result<FleetView, DaemonError> {
     let database = Database::open_read_only(connection);
-    let what = "reading host status";
-    with_database(what, database, async |database| {
-        fleet_status::read(database).await
-    })
-    .await
+    with_database("reading host status", database, fleet_status::read).await
 }
 
-/// The part of the status that comes from the journal.
-struct JournalStatus {
-    /// The open incidents. Those that require operator action come first.
-    open_incidents: Vec<Incident>,
-    /// The deciders that are paused because their stop file exists. If the leader is among them, it comes first.
-    paused_deciders: Vec<RunningDecider>,
-    /// The pause that `compute-ha pause` has set.
-    pause: Option<Pause>,
-    /// What the leader's latest audit has found.
-    guests: Option<GuestAccount>,
-}
-
-impl JournalStatus {
-    /// Reads the open incidents and the paused deciders. A database without the decider's tables has none.
-    async fn read(connection: &Secret) -> Result<JournalStatus, DaemonError> {
-        let read = async {
-            let journal = Journal::new(connection)?;
-            let found = async {
-                Ok((
-                    journal.open_incidents().await?,
-                    journal.deciders().await?,
-                    journal.pause().await?,
-                ))
-            }
-            .await;
-            journal.close().await;
-            found
-        };
-        let (mut open_incidents, deciders, pause) = match read.await {
-            Ok(found) => found,
-            Err(JournalError::NotMigrated) => Default::default(),
-            Err(error) => return Err(DaemonError::failed("reading the incidents", error)),
-        };
-        open_incidents.sort_by_key(|incident| {
-            let needs_operator = !incident.needs.is_empty();
-            Reverse(needs_operator)
-        });
-        let leader = deciders.iter().find(|decider| decider.is_leader);
-        Ok(JournalStatus {
-            guests: leader.and_then(|leader| leader.status.as_ref()?.guests.clone()),
-            open_incidents,
-            paused_deciders: deciders.into_iter().filter(is_paused).collect(),
-            pause,
-        })
-    }
-
-    fn is_failover_paused(&self) -> bool {
-        let is_leader_stopped = self.paused_deciders.iter().any(|decider| decider.is_leader);
-        is_leader_stopped || self.pause.is_some()
-    }
-
-    fn paused_hosts(&self) -> Vec<&str> {
-        self.paused_deciders
-            .iter()
-            .map(|decider| decider.host.as_str())
-            .collect()
-    }
-
-    /// Returns a paragraph each that warns of the pause and of stop files, or an empty string if there is neither.
-    fn pause_warning(&self, options: &TableOptions) -> String {
-        let pause = self
-            .pause
-            .as_ref()
-            .map(|pause| format!("PAUSED: {}", sanitize(&pause.describe())));
-        let mut printer = Printer::new(options);
-        for warning in pause.into_iter().chain(self.stop_file_warning()) {
-            printer.paragraph("", &warning, Some(Tone::Doubtful));
-            printer.line("");
-        }
-        printer.text
-    }
-
-    /// Returns the paragraph about the latest audit, or an empty string if there is none.
-    fn guest_account(&self, options: &TableOptions) -> String {
-        let mut printer = Printer::new(options);
-        if let Some(account) = &self.guests {
-            let text = guest_account::describe(account, Language::English);
-            printer.line("");
-            printer.paragraph("", &text, (account.down > 0).then_some(Tone::Doubtful));
-        }
-        printer.text
-    }
-
-    fn stop_file_warning(&self) -> Option<String> {
-        let hosts = sanitize(&self.paused_hosts().join(", "));
-        Some(if self.paused_deciders.first()?.is_leader {
-            format!("Failover is PAUSED by the stop file on {hosts}.")
-        } else {
-            format!(
-                "Failover will pause if the decider on {hosts} takes over, because of its stop file."
-            )
-        })
-    }
-}
-
-fn is_paused(decider: &RunningDecider) -> bool {
-    let status = decider.status.as_ref();
-    status.is_some_and(|status| status.is_stopped)
-}
-
-/// The JSON output: the fields of `status`, the hosts of the deciders with a stop file, and the pause.
+/// The JSON output: the fields of `status`, and what is known about the deciders.
 #[derive(Serialize)]
 struct JsonOutput<'a, T> {
     #[serde(flatten)]
@@ -260,65 +146,89 @@ struct JsonOutput<'a, T> {
     pause: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     guests: Option<GuestAccountView<'a>>,
+    /// The sentences with which the table begins.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [String],
 }
 
-/// Formats the status, or only the problems with `--problems`, in the requested format.
-fn render_output(
-    fleet: &FleetView,
-    journal_status: &JournalStatus,
-    args: &StatusArgs,
-) -> Result<String, DaemonError> {
-    if args.problems {
-        render_only_problems(fleet, journal_status, args.format)
-    } else {
-        render_full_status(fleet, journal_status, args)
+impl<'a, T> JsonOutput<'a, T> {
+    fn new(status: T, fleet: &'a FleetView, journal_status: &'a JournalStatus) -> Self {
+        JsonOutput {
+            status,
+            stopped_deciders: journal_status.stopped_hosts(),
+            pause: journal_status.pause.as_ref().map(pause::to_json),
+            guests: journal_status.guests().map(GuestAccountView::new),
+            warnings: &fleet.warnings,
+        }
     }
 }
 
-fn render_only_problems(
-    fleet: &FleetView,
-    journal_status: &JournalStatus,
-    output_format: Format,
-) -> Result<String, DaemonError> {
-    let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
-    let json_output = JsonOutput {
-        status: json!({
-            "now": fleet.now.to_string(),
-            "problems": fleet.problems,
-            "incidents": incidents,
-        }),
-        stopped_deciders: journal_status.paused_hosts(),
-        pause: journal_status.pause.as_ref().map(pause::to_json),
-        guests: journal_status.guests.as_ref().map(GuestAccountView::new),
-    };
-    let render_table = |options: &TableOptions| {
-        let problems = render_problems(fleet, incidents, options);
-        journal_status.pause_warning(options) + &problems
-    };
-    format::text(output_format, &json_output, render_table)
-}
-
-fn render_full_status(
+/// Prints the status, or only the problems with `--problems`. While watching, a closed pipe ends the program.
+fn print(
     fleet: &FleetView,
     journal_status: &JournalStatus,
     args: &StatusArgs,
-) -> Result<String, DaemonError> {
+) -> Result<(), DaemonError> {
     let incidents = &summarize(&journal_status.open_incidents, &fleet.problems);
-    let json_output = JsonOutput {
-        status: FleetWithIncidents { fleet, incidents },
-        stopped_deciders: journal_status.paused_hosts(),
-        pause: journal_status.pause.as_ref().map(pause::to_json),
-        guests: journal_status.guests.as_ref().map(GuestAccountView::new),
-    };
     let render_table = |options: &TableOptions| {
+        if args.problems {
+            return render_problems(fleet, incidents, options);
+        }
         let table = if args.details || !args.hosts.is_empty() {
             render_status(fleet, incidents, options)
         } else {
             render_overview(fleet, incidents, options)
         };
-        journal_status.pause_warning(options) + &table + &journal_status.guest_account(options)
+        table + &render_guests(fleet, journal_status, options)
     };
-    format::text(args.format, &json_output, render_table)
+    if args.problems {
+        let status = json!({
+            "now": fleet.now.to_string(),
+            "problems": fleet.problems,
+            "incidents": incidents,
+        });
+        write(
+            args,
+            &JsonOutput::new(status, fleet, journal_status),
+            render_table,
+        )
+    } else {
+        let status = FleetWithIncidents { fleet, incidents };
+        write(
+            args,
+            &JsonOutput::new(status, fleet, journal_status),
+            render_table,
+        )
+    }
+}
+
+fn write(
+    args: &StatusArgs,
+    value: &impl Serialize,
+    table: impl FnOnce(&TableOptions) -> String,
+) -> Result<(), DaemonError> {
+    if args.watch.is_some() {
+        output::stream(&format::text(args.format, value, table)?)
+    } else {
+        format::print_result(args.format, value, table)
+    }
+}
+
+/// Returns the paragraph about the latest audit, or an empty string if there is none or it is among the warnings.
+fn render_guests(
+    fleet: &FleetView,
+    journal_status: &JournalStatus,
+    options: &TableOptions,
+) -> String {
+    let mut printer = Printer::new(options);
+    if let Some(account) = journal_status.guests()
+        && !guest_account::is_stale(account, fleet.now)
+    {
+        let text = guest_account::describe(account, fleet.now, Language::English);
+        printer.line("");
+        printer.paragraph("", &text, (account.down > 0).then_some(Tone::Doubtful));
+    }
+    printer.text
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.

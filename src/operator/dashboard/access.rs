@@ -14,7 +14,10 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ha_config::DashboardSettings;
 use ha_model::Secret;
+use ha_status::i18n::{Language, tr};
 use sha2::{Digest, Sha256};
+
+use super::context::language_of;
 
 /// The Content Security Policy: no third-party resources, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; \
@@ -39,7 +42,7 @@ pub(super) struct Peer(pub(super) IpAddr);
 /// Why a request is refused.
 enum Refusal {
     /// Holds the file that contains the token, if there is one.
-    TokenRequired(Option<PathBuf>),
+    TokenRequired(Option<PathBuf>, Language),
     ProxyRequired,
     UntrustedHostName,
 }
@@ -47,21 +50,20 @@ enum Refusal {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         match self {
-            Refusal::TokenRequired(file) => {
+            Refusal::TokenRequired(file, language) => {
                 // This header makes a browser ask for a password.
                 let challenge = [(
                     WWW_AUTHENTICATE,
                     "Basic realm=\"compute-ha\", charset=\"UTF-8\"",
                 )];
-                let token = match file {
-                    Some(file) => {
-                        format!("the token in {} on the dashboard's host", file.display())
-                    }
-                    None => "[dashboard] token".to_owned(),
-                };
-                let message = format!(
-                    "Authentication required: use any user name, and {token} as the password.\n"
-                );
+                let message = match file {
+                    Some(file) => tr!(
+                        language,
+                        "page-token-file",
+                        file = file.display().to_string()
+                    ),
+                    None => language.text("page-token-option"),
+                } + "\n";
                 (StatusCode::UNAUTHORIZED, challenge, message).into_response()
             }
             Refusal::ProxyRequired => {
@@ -93,7 +95,8 @@ impl Access {
         }
         if let Some(token) = &self.token {
             if !has_token(token, headers) {
-                return Err(Refusal::TokenRequired(self.token_file.clone()));
+                let language = language_of(headers);
+                return Err(Refusal::TokenRequired(self.token_file.clone(), language));
             }
             return Ok(());
         }

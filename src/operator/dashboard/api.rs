@@ -19,8 +19,9 @@ use futures_util::Stream;
 use ha_model::{UtcTime, parse_time_range};
 use ha_status::i18n::Language;
 use ha_status::{
-    Event, FleetView, HostDetails, HostView, InstancePage, PlacedInstanceView, Problem,
+    Event, FleetView, HostDetails, HostView, InstancePage, PlacedInstanceView, Problem, is_id_of,
 };
+use ha_support::text::printable;
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use utoipa::openapi::Ref;
@@ -32,6 +33,7 @@ use super::events::EventQuery;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
+use crate::event_list::EventFilter;
 use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents`, `outages` and `coverage`.
@@ -196,7 +198,7 @@ pub(super) async fn host(
 pub(super) struct InstanceFilter {
     /// Only instances that are or were on this host.
     host: Option<String>,
-    /// Only the instance with this UUID.
+    /// Only the instance with this UUID, or with a UUID that begins with these eight characters.
     uuid: Option<String>,
     /// If true, only instances that depend on failed storage. If false, only instances that do not.
     affected: Option<bool>,
@@ -220,7 +222,10 @@ impl InstanceFilter {
         }
         let is_wanted = |host: &str, uuid: &str| {
             hosts.as_ref().is_none_or(|hosts| hosts.contains(host))
-                && self.uuid.as_deref().is_none_or(|wanted| uuid == wanted)
+                && self
+                    .uuid
+                    .as_deref()
+                    .is_none_or(|wanted| is_id_of(wanted, uuid))
                 && self
                     .affected
                     .is_none_or(|wanted| is_affected(snapshot, host, uuid) == wanted)
@@ -311,7 +316,7 @@ pub(super) struct TimeRange {
     params(EventQuery),
     responses(
         (status = 200, body = Vec<Event>),
-        (status = 400, description = "Invalid time, ambiguous host name or duplicate parameter"),
+        (status = 400, description = "Invalid time, unknown or ambiguous host name, or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
@@ -327,10 +332,17 @@ pub(super) async fn events(
     let host = query
         .stored_host(&snapshot.view)
         .map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
-    let events = cache
-        .events(Language::English, &snapshot, times, host)
-        .await?;
+    let filter = EventFilter { range: times, host };
+    let events = cache.events(Language::English, &snapshot, filter).await?;
+    if let Some(host) = filter.unknown_host(&snapshot.view, &events) {
+        return Err(unknown_host(host));
+    }
     json(&events)
+}
+
+fn unknown_host(name: &str) -> ApiError {
+    let why = format!("unknown host {}", printable(name));
+    ApiError::new(StatusCode::BAD_REQUEST, &why)
 }
 
 /// Stream new events as server-sent events, in the format of `/v1/events`.

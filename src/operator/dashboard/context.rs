@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 
 use axum::extract::FromRequestParts;
+use axum::http::HeaderMap;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
 use ha_status::i18n::Language;
@@ -23,11 +24,11 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(path: &str, accept_language: &str) -> Self {
+    pub(super) fn new(path: &str, language: Language) -> Self {
         // The leading slash does not count: `/events` has depth 0, and `/hosts/node-1` has depth 1.
         let depth = path.matches('/').count().saturating_sub(1);
         Context {
-            language: negotiate_language(accept_language),
+            language,
             depth,
             banner: None,
         }
@@ -61,17 +62,23 @@ impl<S: Sync> FromRequestParts<S> for Context {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        let accepted = parts
-            .headers
-            .get(ACCEPT_LANGUAGE)
-            .and_then(|value| value.to_str().ok());
         // The server attaches its optional banner to each request.
         let banner = parts.extensions.get::<Option<Banner>>().copied().flatten();
         Ok(Context {
             banner,
-            ..Context::new(parts.uri.path(), accepted.unwrap_or_default())
+            ..Context::new(parts.uri.path(), language_of(&parts.headers))
         })
     }
+}
+
+/// The language in which to answer a request.
+pub(super) fn language_of(headers: &HeaderMap) -> Language {
+    let accepted = headers.get(ACCEPT_LANGUAGE);
+    negotiate_language(
+        accepted
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default(),
+    )
 }
 
 /// The supported language with the highest weight in an `Accept-Language` header; English by default.

@@ -10,7 +10,7 @@ use maud::{Html, html};
 use serde::Deserialize;
 
 use super::context::Context;
-use super::layout::{self, host_link, table, timestamp, with_code};
+use super::layout::{self, filter_field, host_link, table, timestamp, with_code, with_times};
 use super::snapshot::FleetSnapshot;
 
 /// Maximum number of host links per event.
@@ -84,14 +84,11 @@ pub(super) fn page(
 }
 
 fn render_query_form(cx: Context, query: &EventQuery) -> Html {
-    let field = |label_key: &str, name: &str, value: &str, placeholder: &str| {
-        html! { label { (cx.text(label_key)) " " input name=(name) value=(value) placeholder=(placeholder); } }
-    };
     html! {
-        form #filter {
-            (field("events-since", "since", &query.since, "24h"))
-            (field("events-until", "until", &query.until, &cx.text("events-now")))
-            (field("column-host", "host", &query.host, &cx.text("page-all")))
+        form #filter autocomplete="off" {
+            (filter_field(cx, "events-since", "since", &query.since, "24h"))
+            (filter_field(cx, "events-until", "until", &query.until, &cx.text("events-now")))
+            (filter_field(cx, "column-host", "host", &query.host, &cx.text("page-all")))
             button { (cx.text("page-apply")) }
         }
     }
@@ -103,7 +100,7 @@ fn render_event_table(cx: Context, events: &[Event]) -> Html {
         @for event in events {
             tr {
                 th scope="row" { (layout::period(event.at, event.until)) }
-                td .wide { (event.words) }
+                td .wide { (with_times(&event.words)) }
                 td .wide { (render_host_links(cx, event)) }
             }
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ha_decider::daemon::live::{self, LivePreview};
 use ha_decider::journal::{DeciderStatus, Journal, JournalError, RunningDecider};
-use ha_decider_core::{Incident, Phase};
+use ha_decider_core::{Incident, Pause, Phase};
 use ha_model::{Secret, UtcTime};
 use ha_support::clock;
 use ha_support::log::Chain;
@@ -43,6 +43,7 @@ pub(super) struct Failover {
     pub(super) deciders: Vec<RunningDecider>,
     /// The open incidents. Incidents that require operator action come first; otherwise the order is newest first.
     pub(super) open: Vec<Incident>,
+    pub(super) pause: Option<Pause>,
     /// The leader's current assessments of incidents that await a fence. Previews that the leader has stopped updating
     /// are excluded.
     previews: Vec<LivePreview>,
@@ -155,6 +156,7 @@ impl FailoverCache {
             has_run: false,
             deciders: Vec::new(),
             open: Vec::new(),
+            pause: None,
             previews: Vec::new(),
             last_entry_id: 0,
         };
@@ -185,6 +187,7 @@ impl Failover {
             return Ok(());
         }
         self.last_entry_id = journal.last_entry_id().await?;
+        self.pause = journal.pause().await?;
         self.open = journal.open_incidents().await?;
         // `false` sorts first, so the incidents that need an operator move to the front.
         self.open.sort_by_key(|incident| incident.needs.is_empty());
@@ -222,7 +225,14 @@ impl Failover {
         // `outline` hashes the previews without the numbers that change every second, which would refresh the page
         // constantly.
         let previews = live::outline(self.previews.iter().map(|live| &live.preview));
-        (self.has_run, self.last_entry_id, &self.open, previews).hash(&mut hasher);
+        (
+            self.has_run,
+            self.last_entry_id,
+            &self.open,
+            &self.pause,
+            previews,
+        )
+            .hash(&mut hasher);
         for decider in &self.deciders {
             hash_decider(decider, &mut hasher);
         }
@@ -239,6 +249,8 @@ fn hash_decider(decider: &RunningDecider, hasher: &mut DefaultHasher) {
         status.is_stopped.hash(hasher);
         status.blockers.hash(hasher);
         status.guests.hash(hasher);
+        status.left_disabled.hash(hasher);
+        status.is_coverage_outdated.hash(hasher);
         status.hosts_in_shared_outage.hash(hasher);
     }
 }

@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use super::context::Context;
 use super::failover::{
-    host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents, overview,
+    has_warnings, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents, overview,
 };
 use super::failover_cache::FailoverResult;
 use super::layout::{
@@ -46,7 +46,7 @@ const NO_STATE: &str = "no storage";
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(super) struct Filter {
-    /// Substring of a host or instance name, or a full instance UUID.
+    /// Substring of a host or instance name, or an instance's UUID or its first eight characters.
     name: String,
     /// Cluster name.
     cluster: String,
@@ -134,7 +134,7 @@ fn heading_text(
             count = open_count
         );
     }
-    let has_problems = !snapshot.view.problems.is_empty() || failover.is_err();
+    let has_problems = !snapshot.view.problems.is_empty() || has_warnings(failover);
     let key = if is_blocked(failover) {
         "fleet-blocked"
     } else if !has_problems && host_count == 0 {
@@ -273,7 +273,7 @@ fn render_filter_form(cx: Context, view: &FleetView, filter: &Filter) -> Html {
     let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
     let clusters = clusters.into_iter().map(|name| (name, name.to_owned()));
     html! {
-        form #filter role="search" {
+        form #filter autocomplete="off" role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
             (render_dropdown(cx, "column-cluster", "cluster", clusters, &filter.cluster))
             (render_dropdown(cx, "column-state", "state", states.into_iter(), &filter.state))

@@ -17,7 +17,7 @@ use super::context::Context;
 use super::failover::{host_badges, incident_of, open_incidents, overview};
 use super::failover_cache::FailoverResult;
 use super::layout::{
-    self, host_link, live_duration, maintenance_badge, natural_key, table, with_code,
+    self, host_link, live_duration, maintenance_badge, natural_key, table, with_code, with_times,
 };
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
@@ -110,23 +110,13 @@ fn render_storage_state(cx: Context, current: &FleetView, host: &HostView) -> Ht
 /// Renders list items for the host's maintenance, announced shutdown and identity.
 fn render_facts(cx: Context, details: &HostDetails) -> Html {
     html! {
-        @for notice in details.notices(cx.language) { li .silent { (render_notice(details, &notice)) } }
+        @for notice in details.notices(cx.language) { li .silent { (with_times(&notice)) } }
         @if !details.addresses.is_empty() {
             li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) }
         }
         @if let Some(id) = &details.boot_id { li { (tr!(cx.language, "host-boot-id", id = id)) } }
         @if let Some(id) = &details.system_uuid { li { (tr!(cx.language, "host-system-uuid", id = id)) } }
     }
-}
-
-/// Renders a notice. The end of a maintenance becomes a time that the browser shows in its own zone.
-fn render_notice(details: &HostDetails, notice: &str) -> Html {
-    if let Some(maintenance) = &details.maintenance
-        && let Some((before, after)) = notice.split_once(&layout::format_utc(maintenance.until))
-    {
-        return html! { (before) (layout::timestamp(maintenance.until)) (after) };
-    }
-    html! { (notice) }
 }
 
 fn render_gateway_table(cx: Context, current: &FleetView, host: &HostView) -> Html {

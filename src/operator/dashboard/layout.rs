@@ -107,7 +107,11 @@ fn render_document(
                 script src=(asset("live.js")) defer {}
             }
             body {
-                p #stale role="alert" hidden data-title=(cx.text("page-stale-title")) { (cx.text("page-stale")) " " span {} }
+                p #stale role="alert" hidden data-title=(cx.text("page-stale-title")) {
+                    span #unanswered { (cx.text("page-stale")) }
+                    span #refused hidden { (cx.text("page-stale-refused")) }
+                    " " span #updated { (cx.text("page-stale-since")) " " span {} }
+                }
                 div #page {
                     header {
                         a .skip href="#main" { (cx.text("page-skip")) }
@@ -235,8 +239,39 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Html) -
 pub(super) fn with_code(message: &str) -> Html {
     html! {
         @for (prose, command) in split_commands(&sanitize(message)) {
-            (prose)
+            (with_times(prose))
             @if let Some(command) = command { code translate="no" { (command) } }
+        }
+    }
+}
+
+/// Renders a text, with the times in it as elements that the browser shows in its own zone.
+pub(super) fn with_times(text: &str) -> Html {
+    let time_length = "2026-03-01 02:00:00".len();
+    html! {
+        @for part in text.split_inclusive(" UTC") {
+            @let time = part.strip_suffix(" UTC").and_then(|before| {
+                let (prose, time) = before.split_at_checked(before.len().checked_sub(time_length)?)?;
+                Some((prose, UtcTime::parse(&time.replace(' ', "T")).ok()?))
+            });
+            @if let Some((prose, at)) = time { (prose) (timestamp(at)) } @else { (part) }
+        }
+    }
+}
+
+/// Renders a labelled text field of a filter. The page's script makes one for a time take the reader's own zone.
+pub(super) fn filter_field(
+    cx: Context,
+    label_key: &str,
+    name: &str,
+    value: &str,
+    placeholder: &str,
+) -> Html {
+    let is_time = matches!(name, "since" | "until");
+    html! {
+        label {
+            (cx.text(label_key)) @if is_time { " (" span data-zone { "UTC" } ")" } " "
+            input name=(name) value=(value) placeholder=(placeholder) data-when[is_time];
         }
     }
 }

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError, watch};
 
 use super::failover_cache::Poll;
 use super::snapshot::{FleetSnapshot, SnapshotCache, SnapshotResult};
+use crate::event_list::EventFilter;
 
 /// Maximum number of concurrent event streams. The limit leaves connections free for other requests. A page that gets
 /// no stream polls every few seconds instead.
@@ -172,7 +173,8 @@ impl EventCursor {
         let since = *self.read_until.get_or_insert(now);
         // An event can appear in a snapshot some time after it happened, so the range overlaps the previous read.
         let range = (since.before(EVENT_DELAY_MAX_SECONDS), now);
-        let Ok(events) = cache.events(Language::English, snapshot, range, None).await else {
+        let filter = EventFilter { range, host: None };
+        let Ok(events) = cache.events(Language::English, snapshot, filter).await else {
             // The cursor stays where it is, so the read is retried at the next snapshot.
             return Vec::new();
         };

@@ -23,6 +23,7 @@ mod live;
 mod outages;
 mod pages;
 mod pipeline;
+mod reason_text;
 mod series;
 mod server;
 mod snapshot;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use ha_model::{Resolved, StateRow, UtcTime};
+use ha_model::{StateRow, UtcTime};
 use ha_status::HostView;
 use ha_status::i18n::tr;
 use ha_status::identity::CLOCK_OFF_SECONDS;
@@ -22,6 +22,7 @@ use super::series::{HostData, add_seconds};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
 use super::{events, fleet, host, pipeline};
+use crate::event_list::EventFilter;
 
 /// Maximum time, in seconds, by which the cached snapshot can lag behind a fresh query.
 const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
@@ -98,13 +99,11 @@ pub(super) async fn events(
         let range = query.times(cx.language, snapshot.view.now);
         let listing = match (range, query.stored_host(&snapshot.view)) {
             (Ok(range), Ok(host)) => {
-                let events = cache.events(cx.language, &snapshot, range, host).await?;
-                // A host that is not in the current state may still have events.
-                match host.filter(|host| snapshot.view.resolve(host) == Resolved::Unknown) {
-                    Some(host) if events.is_empty() => {
-                        Err(tr!(cx.language, "host-not-found", host = printable(host)))
-                    }
-                    _ => Ok((range, events)),
+                let filter = EventFilter { range, host };
+                let events = cache.events(cx.language, &snapshot, filter).await?;
+                match filter.unknown_host(&snapshot.view, &events) {
+                    Some(host) => Err(tr!(cx.language, "host-not-found", host = printable(host))),
+                    None => Ok((range, events)),
                 }
             }
             (Err(invalid_range), _) => Err(invalid_range),
@@ -141,10 +140,13 @@ async fn read_history(
     let states = cache.states_of(name).await?;
     let end = axis_end(&states, now);
     let axis = TimeAxis { span, end };
-    let range = (axis.start(), axis.end);
-    let changes = cache.changes(range, Some(name)).await?;
+    let filter = EventFilter {
+        range: (axis.start(), axis.end),
+        host: Some(name),
+    };
+    let changes = cache.changes(filter).await?;
     let events = cache
-        .events_from_changes(cx.language, snapshot, range, Some(name), &changes)
+        .events_from_changes(cx.language, snapshot, filter, &changes)
         .await?;
     let clock_behind_seconds = estimate_clock_behind(host, &states, now).unwrap_or(0.0);
     // Samples are stored with the times of the host's own clock.

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ha_db::{Database, StoreError, key_users};
-use ha_model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
+use ha_model::{ChangeRow, FigureRow, Resolved, Secret, StateRow, UtcTime};
 use ha_status::i18n::Language;
 use ha_status::{
     Contested, Event, FleetView, HostDetails, HostView, InstanceIndex, InstancePage,
@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use super::coverage_cache::CoverageCache;
 use super::failover_cache::{FailoverCache, or_empty};
 use super::tracker::{Overview, Tracker};
-use crate::failover_events;
+use crate::event_list::{EventFilter, EventSources};
 use crate::fleet_status::{self, CHUNK_HOSTS};
 
 /// The pause between two polls for changes.
@@ -253,9 +253,13 @@ impl SnapshotCache {
     ) -> Result<FleetView, Arc<str>> {
         // The database stores rows under the name of the agent that reported them, so look up the hosts' agents.
         let agents = snapshot.index.agents(|host| names.contains(host));
-        let build_status =
-            |rows: Selection, liveness| rows.into_hosts(names, &snapshot.view, liveness);
-        self.read_agents(snapshot, &agents, build_status).await
+        let selection = self.read_agents(snapshot, &agents).await?;
+        let database = self.request_database().await?;
+        // Liveness is read last, so that it covers every host that is silent in those rows.
+        let liveness = describe_if_error(database.liveness_of(&agents).await)?;
+        Ok(block_in_place(|| {
+            selection.into_hosts(names, &snapshot.view, liveness)
+        }))
     }
 
     /// Reads the instances of a page.
@@ -281,82 +285,61 @@ impl SnapshotCache {
     /// Reads the current status of the whole fleet, with all instances.
     pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetView, Arc<str>> {
         let agents = snapshot.index.agents(|_| true);
-        self.read_agents(snapshot, &agents, Selection::into_fleet)
-            .await
+        let selection = self.read_agents(snapshot, &agents).await?;
+        let liveness = describe_if_error(self.request_database().await?.liveness().await)?;
+        Ok(block_in_place(|| selection.into_fleet(liveness)))
     }
 
-    /// Reads the rows that these agents report, `CHUNK_HOSTS` agents at a time, and passes them to `build_status`.
-    /// Reads of more than one chunk take turns, which limits the memory that concurrent requests use.
+    /// Reads the rows that these agents report. Reads of more than `CHUNK_HOSTS` agents take turns, which limits the
+    /// memory that concurrent requests use.
     async fn read_agents(
         &self,
         snapshot: &FleetSnapshot,
         agents: &[String],
-        build_status: impl FnOnce(Selection, LivenessRows) -> FleetView,
-    ) -> Result<FleetView, Arc<str>> {
+    ) -> Result<Selection, Arc<str>> {
         let _bulk_guard = if agents.len() > CHUNK_HOSTS {
             Some(self.bulk_read.lock().await)
         } else {
             None
         };
         let database = self.request_database().await?;
-        let read = fleet_status::read_agents(database, agents, &snapshot.contested);
-        let (selection, liveness) = describe_if_error(read.await)?;
-        Ok(block_in_place(|| build_status(selection, liveness)))
+        describe_if_error(fleet_status::read_agents(database, agents, &snapshot.contested).await)
     }
 
-    /// Returns the events in a time range, newest first, optionally for the host that is stored under this name.
+    /// Returns the selected events, newest first.
     pub(super) async fn events(
         &self,
         language: Language,
         snapshot: &FleetSnapshot,
-        range: (UtcTime, UtcTime),
-        host: Option<&str>,
+        filter: EventFilter<'_>,
     ) -> Result<Vec<Event>, Arc<str>> {
-        let changes = self.changes(range, host).await?;
-        let mut events = self
-            .events_from_changes(language, snapshot, range, host, &changes)
-            .await?;
-        let journal = self.failover.journal()?;
-        or_empty(failover_events::add(&mut events, journal, language, range, host).await)?;
-        Ok(events)
+        let changes = self.changes(filter).await?;
+        self.events_from_changes(language, snapshot, filter, &changes)
+            .await
     }
 
-    /// Like [`Self::events`] without the fences and outages, for changes that have already been read.
+    /// Like [`Self::events`], for changes that have already been read.
     pub(super) async fn events_from_changes(
         &self,
         language: Language,
         snapshot: &FleetSnapshot,
-        range: (UtcTime, UtcTime),
-        host: Option<&str>,
+        filter: EventFilter<'_>,
         changes: &[ChangeRow],
     ) -> Result<Vec<Event>, Arc<str>> {
-        let database = self.request_database().await?;
-        let changes = &describe_if_error(database.with_gaps_of_others(changes, host).await)?;
-        let notifications = describe_if_error(database.notifications(range).await)?;
-        let mut events = ha_status::events(
+        let sources = EventSources {
+            database: self.request_database().await?,
+            journal: self.failover.journal()?,
+            view: &snapshot.view,
+            problems: snapshot.problems(language),
             language,
-            &snapshot.view,
-            snapshot.problems(language),
-            range,
-            host,
-            changes,
-            &notifications,
-        );
-        // The details of a storage loss need the host's instances, which the snapshot lacks.
-        let lost_hosts = ha_status::hosts_that_lost_storage(&events);
-        if !lost_hosts.is_empty() {
-            let hosts = self.hosts(snapshot, &lost_hosts).await?;
-            let (_, range_end) = range;
-            ha_status::add_storage_details(language, &hosts, &mut events, changes, range_end);
-        }
-        Ok(events)
+        };
+        or_empty(sources.read(filter, changes).await)
     }
 
     /// Reads the state changes in a time range, oldest first.
     pub(super) async fn changes(
         &self,
-        range: (UtcTime, UtcTime),
-        host: Option<&str>,
+        EventFilter { range, host }: EventFilter<'_>,
     ) -> Result<Vec<ChangeRow>, Arc<str>> {
         let database = self.request_database().await?;
         describe_if_error(database.changes(range, host).await)

@@ -13,7 +13,7 @@ use maud::{Html, html};
 use super::axis::{Period, Span, TimeAxis};
 use super::chart::GatewayCharts;
 use super::context::Context;
-use super::layout::{natural_key, period};
+use super::layout::{natural_key, period, with_times};
 use super::series::HostData;
 
 /// Maximum number of gateways that get charts on a host page. Gateways with outages take priority. The gateway table
@@ -60,7 +60,7 @@ impl History {
                 @if self.events.is_empty() {
                     p { (cx.text("history-no-events")) }
                 } @else {
-                    ul .events { @for event in &self.events { li { (period(event.at, event.until)) " " (event.words) } } }
+                    ul .events { @for event in &self.events { li { (period(event.at, event.until)) " " (with_times(&event.words)) } } }
                 }
             }
         }

@@ -675,6 +675,7 @@ fn sentence_key(kind: EventKind, subject: &str) -> &'static str {
         EventKind::GatewayLost => "event-probe-lost",
         EventKind::InstanceChanged
         | EventKind::Notification
+        | EventKind::OperatorAction
         | EventKind::Omitted
         | EventKind::HostFenced
         | EventKind::GuestsDown => "event-instance-changed",

@@ -20,14 +20,13 @@ use crate::text::i18n::{Language, NAMED_MAX, tr};
 /// event. The value equals two default polling intervals.
 const LAST_POLL_SECONDS: f64 = 60.0;
 
-/// Adds details to the storage losses among `events`. These were derived from `changes`, which cover the time up to
-/// `range_end`. `status` must have the instances of the hosts that lost their storage.
+/// Adds details to the storage losses among `events`, which were derived from `changes`. For the hosts that lost their
+/// storage, `status` must have the instances, and `changes` also the instances' arrivals since the range began.
 pub fn add_storage_details(
     language: Language,
     status: &FleetView,
     events: &mut [Event],
     changes: &[ChangeRow],
-    range_end: UtcTime,
 ) {
     let mut losses = events
         .iter_mut()
@@ -42,7 +41,7 @@ pub fn add_storage_details(
         histories.entry(&row.reporter).or_default().add(row);
     }
     for loss in losses {
-        detail_storage_loss(language, status, &histories, loss, range_end);
+        detail_storage_loss(language, status, &histories, loss);
     }
 }
 
@@ -62,7 +61,6 @@ fn detail_storage_loss(
     status: &FleetView,
     histories: &BTreeMap<&str, HostHistory<'_>>,
     event: &mut Event,
-    range_end: UtcTime,
 ) {
     let mut failed_probes = BTreeSet::new();
     let mut affected_instances = Vec::new();
@@ -70,7 +68,7 @@ fn detail_storage_loss(
     for host in &event.hosts {
         let history = histories.get(host.as_str()).unwrap_or(&empty_history);
         failed_probes.extend(history.failed_probes(event));
-        affected_instances.extend(history.affected_instances(status, host, event, range_end));
+        affected_instances.extend(history.affected_instances(status, host, event));
     }
 
     if !failed_probes.is_empty() {
@@ -91,17 +89,8 @@ struct HostHistory<'a> {
     lost_storage: Vec<(UtcTime, &'a str)>,
     /// The status changes of services and paths with their times, oldest first.
     probe_changes: Vec<(UtcTime, ProbeChange<'a>)>,
-    /// By UUID, the instances that have a state change in the range.
-    arrivals: BTreeMap<&'a str, Arrival>,
-}
-
-/// When an instance came to a host.
-#[derive(Clone, Copy)]
-enum Arrival {
-    /// The instance was already on the host at its first state change in the range.
-    Earlier,
-    /// The instance was first reported at this time.
-    At(UtcTime),
+    /// When each instance was first reported, by UUID, unless that was before the range.
+    arrivals: BTreeMap<&'a str, UtcTime>,
 }
 
 /// The new status of a service or path probe.
@@ -118,11 +107,9 @@ impl<'a> HostHistory<'a> {
             self.lost_storage.push((row.since, &row.resource_id));
         } else if row.meter == meters::INSTANCE_STATE.name {
             // A change without a previous value is the instance's first reading on this host.
-            let arrival = match row.before {
-                None => Arrival::At(row.since),
-                Some(_) => Arrival::Earlier,
-            };
-            self.arrivals.entry(&row.resource_id).or_insert(arrival);
+            if row.before.is_none() {
+                self.arrivals.entry(&row.resource_id).or_insert(row.since);
+            }
         } else if row.meter == meters::GATEWAY_STATUS.name
             && let Some((_, name)) = row.resource_id.split_once('/')
             && !is_ping(name)
@@ -158,7 +145,6 @@ impl<'a> HostHistory<'a> {
         status: &FleetView,
         host: &str,
         event: &Event,
-        range_end: UtcTime,
     ) -> Vec<DependentInstance> {
         let Some(details) = status.host_details.get(host) else {
             return Vec::new();
@@ -167,7 +153,7 @@ impl<'a> HostHistory<'a> {
         let mut affected: Vec<DependentInstance> = details
             .residents
             .iter()
-            .filter(|instance| self.arrived_before_end_of(instance, event, range_end))
+            .filter(|instance| self.arrived_before_end_of(instance, event))
             .filter(|instance| !left_before_start_of(instance, event))
             .filter_map(|instance| instance.affected_by(host, &lost, event.until))
             .collect();
@@ -194,23 +180,13 @@ impl<'a> HostHistory<'a> {
     }
 
     /// Whether the instance came to the host before the event ended.
-    fn arrived_before_end_of(
-        &self,
-        instance: &Resident,
-        event: &Event,
-        range_end: UtcTime,
-    ) -> bool {
+    fn arrived_before_end_of(&self, instance: &Resident, event: &Event) -> bool {
         let Some(event_end) = event.until else {
             // The event is ongoing.
             return true;
         };
-        match self.arrivals.get(instance.uuid.as_str()) {
-            Some(Arrival::At(arrived_at)) => *arrived_at <= event_end,
-            Some(Arrival::Earlier) => true,
-            // Without a state change in the range, the instance arrived either before the range or after it. The time
-            // at which it entered its current state tells which.
-            None => instance.since < range_end,
-        }
+        let arrived_at = self.arrivals.get(instance.uuid.as_str());
+        arrived_at.is_none_or(|at| *at <= event_end)
     }
 }
 

@@ -32,6 +32,8 @@ pub enum EventKind {
     InstanceChanged,
     /// Nova reported an instance operation or a change to a compute service.
     Notification,
+    /// An operator changed something, such as a pause or a maintenance.
+    OperatorAction,
     /// Not an event, but a notice that the range has too many, so that some before this time are missing.
     Omitted,
 }
@@ -63,7 +65,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// An event about one host that has no subject.
+    /// An event that has no subject. An empty `host` stands for the whole cloud.
     pub fn of_host(
         kind: EventKind,
         at: UtcTime,
@@ -75,7 +77,7 @@ impl Event {
             at,
             until,
             kind,
-            hosts: vec![host],
+            hosts: Vec::from_iter((!host.is_empty()).then_some(host)),
             subject: None,
             words,
             affected_instances: Vec::new(),

@@ -85,7 +85,7 @@ impl Language {
     }
 
     /// Lists the first `shown` names and counts the rest: `a, b and 3 more`.
-    pub(crate) fn short_list(self, names: impl Iterator<Item = String>, shown: usize) -> String {
+    pub fn short_list(self, names: impl Iterator<Item = String>, shown: usize) -> String {
         self.some_of(names.map(|name| (name, 1)), shown)
     }
 
@@ -129,7 +129,8 @@ impl Language {
             ),
             Language::Chinese => concat!(
                 include_str!("../locales/zh.ftl"),
-                include_str!("../locales/remedies.zh.ftl")
+                include_str!("../locales/remedies.zh.ftl"),
+                include_str!("../locales/coverage.zh.ftl")
             ),
         }
     }
@@ -216,7 +217,9 @@ mod tests {
     fn catalogues_have_the_same_keys_and_arguments() {
         let mut english: BTreeSet<_> = catalogue(Language::English).into_iter().collect();
         english.extend(code_keys().into_iter().map(|key| (key, BTreeSet::new())));
-        let chinese: BTreeSet<_> = catalogue(Language::Chinese).into_iter().collect();
+        let mut chinese: BTreeSet<_> = catalogue(Language::Chinese).into_iter().collect();
+        // The crate `operator` compares these with the decider's codes.
+        chinese.retain(|(key, _)| !key.starts_with("finding-") && !key.starts_with("fix-"));
         let different: Vec<_> = english.symmetric_difference(&chinese).collect();
         assert!(different.is_empty(), "{different:?}");
     }

@@ -8,8 +8,6 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeSet;
-
 use ha_model::Name;
 use ha_model::UnknownReason;
 use ha_support::printer::{Printer, TableOptions, Tone, unbreakable};
@@ -62,17 +60,9 @@ pub fn render_status(view: &FleetView, open: &[OpenIncident], options: &TableOpt
 
 /// Like [`render_status`], with details only for the hosts that have a problem, an incident or a notice.
 pub fn render_overview(view: &FleetView, open: &[OpenIncident], options: &TableOptions) -> String {
-    let with_problems = view
-        .problems
-        .iter()
-        .filter_map(|problem| problem.host.as_deref());
-    let with_incidents = open.iter().map(|incident| incident.host.as_str());
-    let troubled: BTreeSet<&str> = with_problems.chain(with_incidents).collect();
-    render_with_table(view, open, options, |host| {
-        let details = view.host_details.get(host);
-        troubled.contains(host)
-            || details.is_some_and(|details| !details.notices(English).is_empty())
-    })
+    let mut notable = view.notable_hosts();
+    notable.extend(open.iter().map(|incident| incident.host.as_str()));
+    render_with_table(view, open, options, |host| notable.contains(host))
 }
 
 fn render_with_table(
@@ -103,6 +93,10 @@ fn is_empty(view: &FleetView) -> bool {
 
 /// Prints one sentence per open incident and per problem group, followed by the fleet's caption.
 fn print_problems(printer: &mut Printer, view: &FleetView, open: &[OpenIncident]) {
+    for warning in &view.warnings {
+        printer.paragraph("", warning, Some(Tone::Doubtful));
+        printer.line("");
+    }
     let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
     for incident in shown {
         print_incident(printer, incident);
@@ -186,7 +180,7 @@ impl<'p> Table<'p> {
         self.printer.line(&heading);
         for host in &view.hosts {
             self.print_host(host);
-            if has_details(&host.host) || host.storage.verdict != StorageState::Reachable {
+            if has_details(&host.host) {
                 self.print_details(host);
             }
         }
@@ -495,7 +489,7 @@ fn format_caption(view: &FleetView, open: &[OpenIncident]) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
     let is_any_urgent = open.iter().any(|incident| incident.urgent);
-    let suffix = if view.problems.is_empty() && !is_any_urgent {
+    let suffix = if view.problems.is_empty() && view.warnings.is_empty() && !is_any_urgent {
         ": no problems"
     } else {
         ""

@@ -124,6 +124,8 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
         missing: Vec::new(),
         hosts_in_shared_outage: 0,
         guests: None,
+        left_disabled: Vec::new(),
+        is_coverage_outdated: false,
         blockers: Vec::new(),
     };
     fs::create_dir(site.path("decider")).unwrap();
@@ -290,6 +292,8 @@ async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_n
         missing: Vec::new(),
         hosts_in_shared_outage: 0,
         guests: None,
+        left_disabled: Vec::new(),
+        is_coverage_outdated: false,
         blockers: Vec::new(),
     };
     let tenure = journal.acquire("ctl-1", Duration::ZERO).await;

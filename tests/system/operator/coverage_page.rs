@@ -113,7 +113,7 @@ on_each_engine! {
             }
         });
 
-        let gap = "<td>1000</td><td>1000</td><td class=\"wide\">fix local_disk";
+        let gap = "fix local_disk</td><td>1000</td><td>1000</td>";
         let texts = [
             "48951 of 50000 instances",
             gap,

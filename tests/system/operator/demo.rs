@@ -17,7 +17,7 @@ use crate::support::{program, run, run_unchecked, wait_within};
 const STEP_LIMIT: Duration = Duration::from_secs(90);
 
 pub(super) struct Demo {
-    url: String,
+    pub(super) url: String,
     pub(super) process: Process,
     site: Loopback,
 }

@@ -1,33 +1,14 @@
 //! Tests in a browser that an open page is current, or says that it isn't. The checks are in `tests/browser/live.py`.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
 use std::time::Duration;
 
 use ha_decider_core::{Mode, Policy};
 use nix::sys::signal::Signal;
 
 use super::coverage_page;
-use super::served::{Served, printed, script};
+use super::served::{Served, browse, printed};
 use crate::decider::journal::cloud::Cloud;
 use crate::support::store::Scratch;
-
-/// Runs a check of the script, and carries out each step that it asks for.
-async fn check(name: &str, served: &Served, mut carry_out: impl AsyncFnMut(&str)) {
-    let mut command = script("live.py");
-    let command = command.args([&served.url, name]);
-    let mut browser = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut answers = browser.stdin.take().unwrap();
-    for step in BufReader::new(browser.stdout.take().unwrap()).lines() {
-        carry_out(&step.unwrap()).await;
-        writeln!(answers, "done").unwrap();
-    }
-    assert!(browser.wait().unwrap().success());
-}
 
 /// Runs a check against a leading decider and five hosts.
 async fn check_with_cloud(name: &str, policy: Policy) {
@@ -45,7 +26,7 @@ async fn check_with_cloud(name: &str, policy: Policy) {
         ["compute-ha", ref arguments @ ..] => drop(printed(&scratch, arguments)),
         _ => panic!("unknown step {step}"),
     };
-    check(name, &served, carry_out).await;
+    browse("live.py", &served.url, name, carry_out).await;
 }
 
 fn long_grace() -> Policy {
@@ -85,7 +66,7 @@ async fn the_pipeline_page_warns_without_a_collector() {
     let scratch = Scratch::mariadb();
     scratch.open().await;
     let served = Served::start(&scratch.url);
-    check("no_collector", &served, async |step| {
+    browse("live.py", &served.url, "no_collector", async |step| {
         panic!("unknown step {step}")
     })
     .await;

@@ -18,6 +18,7 @@ mod routine;
 mod served;
 mod times;
 mod tools;
+mod true_pages;
 
 mod quick {
     mod first_run;

@@ -19,7 +19,7 @@ const RUNNING: f64 = 1.0;
 const PAUSED: f64 = 3.0;
 const SHUTOFF: f64 = 5.0;
 
-fn report(fleet: &mut Fleet, host: &str, guest: &str, state: f64, disk: &str) {
+pub(super) fn report(fleet: &mut Fleet, host: &str, guest: &str, state: f64, disk: &str) {
     let metadata = json!({"name": format!("={guest}"), "project": "shop", "disks": [disk]});
     let agent = fleet.agent(host);
     agent.set("instance.round", host, 0.0, json!({}));
@@ -54,7 +54,7 @@ fn wait_for_outages(scratch: &Scratch, expected: &Json) {
 }
 
 /// Stores records and outages as a leader does, and releases the lease.
-async fn store(scratch: &Scratch, writes: Vec<Write>, outages: &[Outage]) {
+pub(super) async fn store(scratch: &Scratch, writes: Vec<Write>, outages: &[Outage]) {
     let journal = Journal::new(&scratch.url).unwrap();
     let tenure = journal
         .acquire("ctl", std::time::Duration::ZERO)
@@ -72,7 +72,7 @@ async fn store(scratch: &Scratch, writes: Vec<Write>, outages: &[Outage]) {
     journal.close().await;
 }
 
-fn ended(instance: &str, project: &str, from: i64, until: i64) -> Outage {
+pub(super) fn ended(instance: &str, project: &str, from: i64, until: i64) -> Outage {
     Outage {
         name: format!("={instance}"),
         project: project.to_owned(),
@@ -84,7 +84,7 @@ fn ended(instance: &str, project: &str, from: i64, until: i64) -> Outage {
     }
 }
 
-fn closed_incident(instances: &[(&str, Instance)]) -> Incident {
+pub(super) fn closed_incident(instances: &[(&str, Instance)]) -> Incident {
     let instances = instances
         .iter()
         .map(|(id, instance)| ((*id).to_owned(), instance.clone()));
@@ -172,6 +172,59 @@ on_each_engine! {
         wait_for_outages(&fleet.scratch, &json!([["web", "storage_lost", "ran_again", 35.0]]));
     }
 
+    async fn outages_that_no_decider_saw_are_recorded_from_the_stored_changes(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.node("n1");
+        report(&mut fleet, "n1", "web", RUNNING, "rbd:vms");
+        report(&mut fleet, "n1", "local", RUNNING, "local:");
+        report(&mut fleet, "n1", "later", SHUTOFF, "rbd:vms");
+        fleet.run(3).await;
+        let directory = tempfile::tempdir().unwrap();
+        for seconds in [15, 5, 20] {
+            fleet.agent("n1").set("storage_connectivity", "n1", 0.0, json!({}));
+            fleet.run(seconds).await;
+            fleet.node("n1");
+            fleet.run(12).await;
+        }
+        // Neither changes who was affected.
+        report(&mut fleet, "n1", "later", RUNNING, "rbd:vms");
+        report(&mut fleet, "n1", "web", SHUTOFF, "rbd:vms");
+        fleet.run(2).await;
+        let _decider = decider_on(&fleet.scratch, directory.path());
+        let lost_for = |seconds| json!(["web", "storage_lost", "ran_again", seconds]);
+        wait_for_outages(&fleet.scratch, &json!([lost_for(20.0), lost_for(15.0)]));
+    }
+
+    async fn an_outage_ends_with_the_first_run_although_the_guest_has_crashed_again(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        for (state, seconds) in [(RUNNING, 3), (SHUTOFF, 6), (RUNNING, 4), (SHUTOFF, 9), (RUNNING, 3)] {
+            report(&mut fleet, "steady-1", "web", state, "rbd:vms");
+            fleet.run(seconds).await;
+        }
+        store(&fleet.scratch, vec![], &[Outage::new("web", "steady-1", OutageCause::GuestCrashed, at(4))]).await;
+        let directory = tempfile::tempdir().unwrap();
+        let _decider = decider_on(&fleet.scratch, directory.path());
+        wait_for_outages(&fleet.scratch, &json!([["web", "guest_crashed", "ran_again", 6.0]]));
+    }
+
+    async fn a_month_selects_its_outages_and_their_share(scratch: Scratch) {
+        let mut fleet = Fleet::new(scratch, "").await;
+        fleet.run(1).await;
+        // The fleet's time begins on 15 January 2027 at 08:00.
+        let new_year = -(14 * 24 + 8) * 3600;
+        store(&fleet.scratch, vec![], &[ended("a", "shop", new_year - 100, new_year + 30)]).await;
+        for (month, seconds) in [("2026-11", 0.0), ("2026-12", 100.0), ("2027-01", 30.0)] {
+            assert_eq!(query(&fleet.scratch, &format!("outages --month {month}"))["total"]["seconds"], seconds, "{month}");
+        }
+        for month in ["2027-13", "2027-02", "January", "2027-01-05"] {
+            let output = run_on(&fleet.scratch, "compute-ha", &["outages", "--month", month]);
+            assert!(output.status.code() == Some(1) && String::from_utf8(output.stderr).unwrap().contains("month"), "{month}");
+        }
+        let served = Served::start(&fleet.scratch.url);
+        let link = "v1/outages?format=csv&amp;month=2027%2D01\"";
+        served.shows("/outages?format=csv&month=2027-01", &["2 min 10 s", "30 s in this period", link]);
+    }
+
     async fn the_outages_of_stored_incidents_are_derived_once(scratch: Scratch) {
         let mut fleet = Fleet::new(scratch, "").await;
         fleet.run(1).await;
@@ -249,7 +302,7 @@ on_each_engine! {
         assert_eq!(served.text("/v1/outages?project=blog&format=csv"), csv);
         let table = printed(&fleet.scratch, &["outages"]);
         assert!(table.contains("shop: 2 outages of 1 instance, 110 s in all"), "{table}");
-        served.shows("/outages", &["=b", "Downtime: 410 s"]);
+        served.shows("/outages", &["=b", "Downtime: 6 min 50 s"]);
     }
 
     async fn a_closed_incident_accounts_for_every_instance(scratch: Scratch) {
@@ -273,7 +326,7 @@ on_each_engine! {
             "opted-out": ["opted_out", "ran_again", 101.0],
             "taken": ["moved", "ran_again", 90.0],
             "unharmed": ["stayed", "kept_running", null],
-            "vanished": ["planned", "gone", null],
+            "vanished": ["stayed", "gone", null],
         });
         let served = Served::start(&fleet.scratch.url);
         for list in [query(&fleet.scratch, "incidents steady-1")["incident"]["instances"].take(), served.json("/v1/incidents/1")["instances"].take()] {

@@ -1,9 +1,10 @@
 //! Tests that every page, route, reading command and documented view can be read again and again.
 
+use ha_db::Depth;
 use ha_status::FleetView;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
-use super::served::{Served, printed};
+use super::served::{Served, printed, run_on};
 use crate::decider::decide::evidence::fleet::{Fleet, GATEWAY};
 use crate::support::store::{Scratch, on_each_engine};
 
@@ -124,7 +125,7 @@ on_each_engine! {
 
     async fn an_overview_counts_the_plain_instances_and_gives_the_same_status(scratch: Scratch) {
         let fleet = start(scratch).await;
-        let (rows, liveness) = fleet.database.overview().await.unwrap();
+        let (rows, liveness) = fleet.database.overview(Depth::Details).await.unwrap();
         assert_eq!(Vec::from_iter(rows.counted.keys()), ["plain", "stopped"]);
         let whole = FleetView::new(&fleet.database.fleet().await.unwrap(), liveness.clone());
         let overview = FleetView::new(&rows, liveness);
@@ -132,5 +133,61 @@ on_each_engine! {
         assert_eq!(overview.hosts, whole.hosts);
         assert_eq!(overview.observers, whole.observers);
         assert_eq!(overview.host_details["cut"], whole.host_details["cut"]);
+    }
+
+    async fn a_status_that_reads_less_shows_the_same(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
+        for host in ["mute", "deaf", "narrow", "unpinged", "failing", "dead"] {
+            fleet.node(host);
+            fleet.observer("probe").probe(&host.to_uppercase(), true, &["10.1.0.7", "10.2.0.7"]);
+        }
+        fleet.observer("probe").probe("router", false, &["10.1.0.1"]);
+        fleet.run(2).await;
+        fleet.agents.remove("mute");
+        fleet.agents.remove("dead");
+        fleet.observer("probe").probe("DEAD", false, &["10.1.0.7", "10.2.0.7"]);
+        fleet.agent("deaf").set("hypervisor.connectivity", "deaf", 0.0, json!({}));
+        fleet.agent("narrow").set("storage_gateway.mtu", &format!("narrow/{GATEWAY}"), 0.0, json!({"gateway": GATEWAY, "mtu": 9000}));
+        fleet.agent("probe").set("host_network.connectivity", "UNPINGED/10.2.0.7", 0.0, json!({}));
+        fleet.agent("failing").set("pollster.failed", "failing/instance.round", 1.0, json!({}));
+        fleet.run(12).await;
+        for has_collector in [true, false] {
+            fleet.has_collector = has_collector;
+            fleet.run(10).await;
+            let status = |line: &str| -> Json {
+                let output = run_on(&fleet.scratch, "compute-ha", &Vec::from_iter(format!("status {line}--format json").split(' ')));
+                serde_json::from_slice(&output.stdout).unwrap()
+            };
+            let whole = status("");
+            let problems = whole["problems"].as_array().unwrap();
+            assert!(!has_collector || problems.len() >= 12, "{problems:#?}");
+            assert_eq!(status("--problems ")["problems"], whole["problems"]);
+            for host in whole["hosts"].as_array().unwrap() {
+                let name = host["host"].as_str().unwrap();
+                let alone = status(&format!("{name} "));
+                let own = problems.iter().filter(|problem| problem["host"].is_null() || problem["host"] == name);
+                assert_eq!(alone["problems"], Json::from_iter(own.cloned()), "{name}");
+                assert_eq!(alone["hosts"], json!([host]), "{name}");
+                assert_eq!(alone["host_details"][name], whole["host_details"][name], "{name}");
+            }
+        }
+    }
+
+    async fn operators_actions_are_events_of_their_hosts(scratch: Scratch) {
+        let mut fleet = start(scratch).await;
+        printed(&fleet.scratch, &["maintenance", "plain", "stopped", "--until", "1h", "--reason", "new `disk`"]);
+        fleet.run(2).await;
+        printed(&fleet.scratch, &["maintenance", "plain", "cut", "--end"]);
+        let words = |host: &str| {
+            let events: Vec<Json> = serde_json::from_str(&printed(&fleet.scratch, &["events", "--host", host, "--format", "json"])).unwrap();
+            let actions = events.iter().filter(|event| event["kind"] == "operator_action");
+            Vec::from_iter(actions.map(|event| event["words"].as_str().unwrap().to_owned()))
+        };
+        let [ended, started] = &words("plain")[..] else { panic!("{:?}", words("plain")) };
+        assert!(ended.contains("has ended the maintenance") && started.ends_with("new 'disk'\""), "{ended}, {started}");
+        assert!(words("cut").is_empty());
+        let served = Served::start(&fleet.scratch.url);
+        served.shows("/events", &["plain, stopped: in maintenance until"]);
+        served.shows("/hosts/plain", &["has ended the maintenance"]);
     }
 }

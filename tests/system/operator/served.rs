@@ -1,7 +1,8 @@
 //! Runs a dashboard on a given database, for the tests of the decider's pages and routes.
 
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use ha_model::Secret;
 use serde_json::Value as Json;
@@ -136,6 +137,28 @@ pub(super) fn printed(scratch: &Scratch, arguments: &[&str]) -> String {
     let output = run_on(scratch, "compute-ha", arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs a check of a script in `tests/browser`, and carries out each step that it asks for.
+pub(super) async fn browse(
+    file: &str,
+    url: &str,
+    check: &str,
+    mut carry_out: impl AsyncFnMut(&str),
+) {
+    let mut command = script(file);
+    let command = command.args([url, check]);
+    let mut browser = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut answers = browser.stdin.take().unwrap();
+    for step in BufReader::new(browser.stdout.take().unwrap()).lines() {
+        carry_out(&step.unwrap()).await;
+        writeln!(answers, "done").unwrap();
+    }
+    assert!(browser.wait().unwrap().success());
 }
 
 /// Returns a command that runs a script in `tests/browser`.

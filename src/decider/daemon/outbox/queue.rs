@@ -14,7 +14,7 @@ use super::cursor::{Cursor, kind_of};
 use super::event::{describe, mode_of};
 use crate::daemon::setup::Setup;
 use crate::journal::{Entry, Journal, JournalError, OutageFilter};
-use crate::notify::{Channel, Event, Kind, fit_outages};
+use crate::notify::{Channel, Event, Kind, OutageTotals, fit_outages};
 
 /// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";
@@ -103,8 +103,35 @@ impl Queue {
                 break;
             }
         }
+        self.add_recent_outages(&mut events).await?;
         fit_outages(&mut events);
         Ok((events, next))
+    }
+
+    /// Adds to the first events of an incident the open outages of its host, which are assigned to it only moments later.
+    async fn add_recent_outages(&self, events: &mut [Event]) -> Result<(), JournalError> {
+        let lacks_outages = |event: &Event| {
+            matches!(event.kind, Kind::Opened | Kind::NeedsOperator) && event.outages.is_empty()
+        };
+        if !events.iter().any(lacks_outages) {
+            return Ok(());
+        }
+        let open = match self.reader.open_outages().await {
+            Err(JournalError::NotMigrated) => Vec::new(),
+            outages => outages?,
+        };
+        let mut by_host: BTreeMap<String, Vec<Outage>> = BTreeMap::new();
+        for outage in open {
+            by_host.entry(outage.host.clone()).or_default().push(outage);
+        }
+        for event in events.iter_mut().filter(|event| lacks_outages(event)) {
+            let of_host = by_host.get(&event.host).into_iter().flatten();
+            let own =
+                of_host.filter(|outage| outage.incident.is_none_or(|id| id == event.incident));
+            event.outages = own.cloned().map(Into::into).collect();
+            event.outage_totals = OutageTotals::of(&event.outages);
+        }
+        Ok(())
     }
 
     /// Moves the cursor past an entry, and returns the entry's event if it must be sent.

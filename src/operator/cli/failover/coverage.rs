@@ -20,6 +20,7 @@ use ha_decider_core::{Access, Order, Response};
 use ha_doctor::some_of;
 use ha_model::Name;
 use ha_model::UtcTime;
+use ha_status::i18n::Language;
 use ha_support::clock;
 use ha_support::text::{columns, counted, pad_right, printable, sanitize};
 use serde::Serialize;
@@ -29,7 +30,7 @@ use super::page::{Page, format_interval, format_utc};
 use super::{Failure, resolve_among, run_with_journal};
 use crate::cli::maintenance::operator;
 use crate::coverage_text::{UNCHECKED, describe_headroom, describe_outcome, failure_name};
-use crate::coverage_update::add_missing_decider;
+use crate::coverage_update::{add_missing_decider, why_outdated};
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -177,20 +178,38 @@ async fn read_report(
         let why = warning.as_deref().unwrap_or("run it without --cached");
         return Err(format!("there is no report yet; {}", sanitize(why)).into());
     };
-    let rows = journal.published(HOST_KIND).await?.into_iter();
-    let mut hosts: Vec<HostRow> = rows.map(|(_name, _updated_at, row)| row).collect();
+    let names = journal.published_names(HOST_KIND).await?;
+    // The report also includes hosts without an agent.
+    let resolve = |name| {
+        let names = names.iter().map(String::as_str);
+        resolve_among(names, name, "the report has no compute host")
+    };
+    let host = host.map(resolve).transpose()?;
+    let incidents = journal.open_incidents().await?;
+    let deciders = journal.deciders().await?;
+    let mut wanted: Vec<&str> = names.iter().map(String::as_str).collect();
+    if let Some(host) = &host
+        && !deciders.is_empty()
+    {
+        let with_incidents = incidents.iter().map(|incident| incident.host.as_str());
+        let needed: BTreeSet<&str> = with_incidents.chain([host.as_str()]).collect();
+        wanted.retain(|name| needed.contains(name));
+    }
+    let mut hosts: Vec<HostRow> = journal.published_some(HOST_KIND, &wanted).await?;
+    hosts.sort_by(|a, b| a.host.cmp(&b.host));
     // The leader computes no new report during a failover, so the stored one may lack the open incidents.
-    add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
-    if journal.deciders().await?.is_empty() {
+    add_incidents(&mut summary, &mut hosts, &incidents);
+    let leader = deciders.first().and_then(|leader| leader.status.as_ref());
+    let now = journal.now().await?;
+    warning = warning.or_else(|| why_outdated(&summary, leader, now, Language::English));
+    if deciders.is_empty() {
         add_missing_decider(&mut summary, &mut hosts);
     }
     if let Some(name) = host {
-        let name = resolve_in_report(&hosts, name)?;
         hosts.retain(|row| row.host == name);
     }
     // The least protected hosts come first. Among equally protected hosts, those with findings come first.
     hosts.sort_by_cached_key(|row| (Reverse(row.worst()), row.reasons().is_empty()));
-    let now = journal.now().await?;
     Ok(Report {
         age_seconds: now.seconds_since(summary.at).max(0.0),
         warning,
@@ -200,12 +219,6 @@ async fn read_report(
         hosts,
         now,
     })
-}
-
-/// Resolves a host name against the report, which also includes hosts without an agent.
-fn resolve_in_report(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
-    let names = hosts.iter().map(|row| row.host.as_str());
-    resolve_among(names, name, "the report has no compute host")
 }
 
 impl Report {

@@ -264,8 +264,9 @@ fn outages_text(incident: &Incident, outages: &[Outage]) -> Option<String> {
     let mut parts = Vec::new();
     if let Some(longest) = downtimes.iter().copied().reduce(f64::max) {
         parts.push(format!(
-            "{} down for up to {longest:.0} s",
-            counted(downtimes.len(), "guest")
+            "{} down for up to {}",
+            counted(downtimes.len(), "guest"),
+            crate::durations::exact(longest)
         ));
     }
     if still_down > 0 {

@@ -11,6 +11,7 @@ use ha_support::text::counted;
 
 use super::page::{Page, format_utc};
 use super::run_with_journal;
+use crate::durations;
 use crate::outages::{OutageQuery, OutageReport, OutageTotal};
 
 /// The arguments of `compute-ha outages`.
@@ -78,5 +79,6 @@ fn render(report: &OutageReport, width: usize) -> String {
 fn describe(total: &OutageTotal) -> String {
     let outages = counted(total.outages, "outage");
     let instances = counted(total.instances, "instance");
-    format!("{outages} of {instances}, {:.0} s in all", total.seconds)
+    let time = durations::exact(total.seconds);
+    format!("{outages} of {instances}, {time} in all")
 }

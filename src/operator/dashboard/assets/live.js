@@ -113,9 +113,14 @@ function showTooltip() {
 const stale = document.getElementById("stale");
 let title = document.title;
 
-function setStale(isStale) {
+function setStale(isStale, isRefused = false) {
   stale.hidden = !isStale;
-  stale.lastElementChild.textContent = document.querySelector("#clock time")?.textContent ?? "";
+  document.getElementById("unanswered").hidden = isRefused;
+  document.getElementById("refused").hidden = !isRefused;
+  // An error page has no clock.
+  const updated = document.getElementById("updated");
+  updated.lastElementChild.textContent = document.querySelector("#clock time")?.textContent ?? "";
+  updated.hidden = !updated.lastElementChild.textContent;
   // All that a tab in the background shows.
   document.title = isStale ? stale.dataset.title + " · " + title : title;
 }
@@ -133,6 +138,7 @@ async function refresh() {
   const overdue = setTimeout(setStale, STALE_MS, true);
   try {
     const answer = await fetch(location.href, { signal: AbortSignal.timeout(GIVE_UP_MS) });
+    if (answer.status === 401 || answer.status === 403) return setStale(true, true);
     const received = new DOMParser().parseFromString(await answer.text(), "text/html");
     // A proxy's error page has no such element, which throws.
     const page = received.getElementById("page");
@@ -169,6 +175,21 @@ function follow() {
   news?.addEventListener("change", change);
 }
 
+// The pages show local times, so a filter takes them too: a time without a zone gets the reader's offset at that time.
+function addOffset(input) {
+  const [, day, hour = "0", rest = ":00"] = /^(?:(\d{4}-\d\d-\d\d)[ T]?)?(?:(\d\d?)(:\d\d(?::\d\d)?))?$/.exec(input.value.trim()) ?? [];
+  if (!day && !/^\s*\d\d?:\d\d(:\d\d)?\s*$/.test(input.value)) return;
+  const time = day ? new Date(`${day}T${hour.padStart(2, "0")}${rest}`) : new Date();
+  const minutes = -time.getTimezoneOffset();
+  if (!minutes) return;
+  const digits = number => String(Math.floor(number)).padStart(2, "0");
+  input.value = `${input.value.trim()} ${minutes < 0 ? "-" : "+"}${digits(Math.abs(minutes) / 60)}:${digits(Math.abs(minutes) % 60)}`;
+}
+
+for (const zone of document.querySelectorAll("[data-zone]")) zone.textContent = inWords.resolvedOptions().timeZone;
+document.addEventListener("submit", event => event.target.querySelectorAll("[data-when]").forEach(addOffset));
+// After Back, a browser would show what was typed for the next page above this one's results.
+addEventListener("pageshow", () => document.getElementById("filter")?.reset());
 document.body.append(tooltip);
 for (const type of ["pointermove", "pointerdown"]) {
   document.addEventListener(type, event => {

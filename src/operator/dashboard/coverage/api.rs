@@ -11,11 +11,13 @@ use axum::response::Response;
 use ha_decider_core::coverage::{
     Counts, DomainOutcome, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
 };
+use ha_status::i18n::Language;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::filter::CoverageFilter;
 use crate::coverage_text::UNCHECKED;
+use crate::coverage_update::why_outdated;
 use crate::dashboard::api_response::{ApiError, Pagination, json};
 use crate::dashboard::failover::api::Time;
 use crate::dashboard::snapshot::SnapshotCache;
@@ -27,6 +29,8 @@ struct CoverageReport<'a> {
     attempted_at: Option<Time>,
     /// The error of that attempt, if it failed. The summary and the hosts then come from an earlier attempt.
     error: Option<&'a str>,
+    /// Why the report may no longer be true; null if nothing shows that.
+    warning: Option<String>,
     summary: Option<CoverageSummary<'a>>,
     /// What each kind of host failure would lead to, regardless of filters.
     failures: Vec<FailureCoverage>,
@@ -148,6 +152,7 @@ pub(in crate::dashboard) async fn coverage(
     Query(filter): Query<CoverageFilter>,
     Query(page): Query<Pagination>,
 ) -> Result<Response, ApiError> {
+    let failover = cache.failover.latest().await?;
     let report = cache.coverage.latest(cache.failover.journal()?).await?;
     // The report can take megabytes, so keep its serialization from holding up other requests.
     tokio::task::block_in_place(|| {
@@ -163,6 +168,14 @@ pub(in crate::dashboard) async fn coverage(
         json(&CoverageReport {
             attempted_at: latest_attempt.map(|attempt| attempt.attempted_at.into()),
             error: report.error(),
+            warning: report.summary().and_then(|summary| {
+                why_outdated(
+                    summary,
+                    failover.leader_status(),
+                    failover.now,
+                    Language::English,
+                )
+            }),
             summary: report.summary().map(summary_view),
             failures: outcomes(&report.hosts).map(failure_view).into(),
             unchecked: UNCHECKED.map(str::to_owned).into(),

@@ -3,6 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use ha_decider_core::coverage::{Finding, HostRow, InstanceRow, Protection, Reason};
+use ha_status::is_id_of;
 use serde::Deserialize;
 
 /// Coverage filters. An empty value matches everything.
@@ -10,7 +11,7 @@ use serde::Deserialize;
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(in crate::dashboard) struct CoverageFilter {
-    /// Substring of a host or instance name, or a full instance UUID.
+    /// Substring of a host or instance name, or an instance's UUID or its first eight characters.
     pub(super) name: String,
     /// `protected`, `unverified`, `needs_approval` or `unprotected`.
     pub(super) protection: String,
@@ -88,7 +89,7 @@ impl Criteria {
     }
 
     fn matches_instance_name_or_id(&self, instance: &InstanceRow) -> bool {
-        instance.id == self.name || self.matches_name(&instance.name)
+        is_id_of(&self.name, &instance.id) || self.matches_name(&instance.name)
     }
 
     fn matches_protection(&self, protection: Protection) -> bool {

@@ -16,12 +16,14 @@ use maud::{Html, html};
 
 use super::filter::{CoverageFilter, Match};
 use crate::coverage_text::{UNCHECKED, describe_headroom};
+use crate::coverage_update::why_outdated;
 use crate::dashboard::context::Context;
 use crate::dashboard::coverage_cache::Report;
 use crate::dashboard::failover::decider_status;
 use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::fleet::render_dropdown;
 use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode, with_code};
+use crate::dashboard::reason_text;
 
 /// Maximum number of rows in the host table and in the instance table. The remaining rows can be found with filters.
 const LISTED_MAX: usize = 200;
@@ -32,12 +34,23 @@ pub(super) fn page(
     report: &Report,
     filter: &CoverageFilter,
 ) -> Html {
+    let outdated = report.summary().and_then(|summary| {
+        why_outdated(summary, failover.leader_status(), failover.now, cx.language)
+    });
     let headline = match report.summary() {
+        Some(summary) if outdated.is_some() => {
+            tr!(
+                cx.language,
+                "coverage-heading-outdated",
+                heading = heading_text(cx, summary)
+            )
+        }
         Some(summary) => heading_text(cx, summary),
         None => cx.text("coverage-none"),
     };
     let main = html! {
         h1 { (headline) }
+        @if let Some(why) = &outdated { p .silent { (tr!(cx.language, "coverage-unknown", why = why)) } }
         (decider_status(cx, failover))
         (render_notices(cx, report))
         @if let Some(summary) = report.summary() {
@@ -46,15 +59,20 @@ pub(super) fn page(
                 (live_duration(failover.now, Some(failover.now.seconds_since(summary.at))))
             }
             (render_counts(cx, summary.instances))
-            @if !summary.absorbable_failures.is_empty() {
-                p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) }
-            }
-            (render_failures(cx, summary, &report.hosts))
-            (render_gaps(cx, &report.hosts))
             (render_filter_form(cx, filter))
-            @match filter.apply(&report.hosts) {
-                Ok(matches) => { (render_instance_table(cx, filter, &matches)) (render_host_table(cx, &matches)) },
-                Err(error) => p .lost { (sanitize(&error)) },
+            // These describe the whole cloud, and would push a filter's results out of sight.
+            @if *filter == CoverageFilter::default() {
+                @if !summary.absorbable_failures.is_empty() {
+                    p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) }
+                }
+                (render_failures(cx, summary, &report.hosts))
+                (render_gaps(cx, &report.hosts))
+            }
+            div #results {
+                @match filter.apply(&report.hosts) {
+                    Ok(matches) => { (render_instance_table(cx, filter, &matches)) (render_host_table(cx, &matches)) },
+                    Err(error) => p .lost { (sanitize(&error)) },
+                }
             }
             p .faint { (tr!(cx.language, "coverage-unchecked", items = UNCHECKED.join("; "))) }
         } @else {
@@ -94,7 +112,7 @@ fn render_notices(cx: Context, report: &Report) -> Html {
                     li .urgent { span { (tr!(cx.language, "coverage-failed", error = sanitize(error))) } }
                 }
                 @for finding in findings {
-                    li { span { (with_code(&finding.message)) } p { (with_code(&finding.remedy)) } }
+                    li { span { (render_message(cx, finding)) } p { (render_remedy(cx, finding)) } }
                 }
             }
         }
@@ -126,7 +144,7 @@ fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Html {
                 td { (outcome.waiting) }
                 td .wide {
                     @for reason in outcome.reasons.keys() {
-                        a href=(format!("?reason={reason}")) translate="no" { (reason) } " "
+                        a .code href=(format!("?reason={reason}")) translate="no" { (reason) } " "
                     }
                 }
             }
@@ -138,7 +156,7 @@ fn render_failures(cx: Context, summary: &Summary, hosts: &[HostRow]) -> Html {
                 }
                 td { (outcome.recovered) }
                 td { (outcome.waiting) }
-                td .wide translate="no" { @for reason in outcome.reasons.keys() { (reason) " " } }
+                td .wide translate="no" { @for reason in outcome.reasons.keys() { span .code { (reason) } " " } }
             }
         }
     };
@@ -191,25 +209,21 @@ fn render_gaps(cx: Context, hosts: &[HostRow]) -> Html {
     let rows = html! {
         @for (reason, gap) in &gaps {
             tr {
-                th scope="row" { a href=(format!("?reason={reason}")) translate="no" { (reason) } }
-                td {
-                    @if gap.example.effect == Protection::Protected {
-                        span .badge.unknown { (cx.text("coverage-warning")) }
-                    }
-                    @else { (protection_badge(cx, gap.example.effect)) }
+                th scope="row" {
+                    a .code href=(format!("?reason={reason}")) translate="no" { (reason) } br;
+                    (effect_badge(cx, gap.example.effect))
                 }
+                td .text { (render_remedy(cx, gap.example)) }
                 td { (gap.hosts) }
                 td { (gap.instances) }
-                td .wide { (with_code(&gap.example.remedy)) }
             }
         }
     };
     let columns = [
         "column-reason",
-        "column-effect",
+        "column-remedy",
         "column-hosts",
         "column-instances",
-        "column-remedy",
     ];
     html! { @if !gaps.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
 }
@@ -218,7 +232,7 @@ fn render_filter_form(cx: Context, filter: &CoverageFilter) -> Html {
     let protections = Protection::ALL.map(|level| (level.as_str(), protection_label(cx, level)));
     let reasons = Reason::ALL.map(|reason| (reason.as_str(), reason.to_string()));
     html! {
-        form #filter role="search" {
+        form #filter autocomplete="off" role="search" {
             label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
             (render_dropdown(cx, "column-protection", "protection", protections.into_iter(), &filter.protection))
             (render_dropdown(cx, "column-reason", "reason", reasons.into_iter(), &filter.reason))
@@ -239,10 +253,9 @@ fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Html {
     let rows = html! {
         @for host in hosts.iter().take(LISTED_MAX) {
             tr {
-                th scope="row" { (host_filter_link(&host.host)) }
-                td { (protection_badge(cx, host.worst())) }
+                th scope="row" { (host_filter_link(&host.host)) br; (protection_badge(cx, host.worst())) }
+                td .text { (render_findings(cx, &host.findings)) }
                 td { (protected_share_text(cx, "coverage-share", host.counts())) }
-                td .text { (render_findings(&host.findings)) }
             }
         }
     };
@@ -256,12 +269,7 @@ fn render_host_table(cx: Context, matches: &[Match<'_>]) -> Html {
             count = count
         ),
     };
-    let columns = [
-        "column-host",
-        "column-protection",
-        "column-protected",
-        "column-findings",
-    ];
+    let columns = ["column-host", "column-findings", "column-protected"];
     table(cx, &caption, &columns, &rows)
 }
 
@@ -280,15 +288,14 @@ fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<
     let rows = html! {
         @for (host, instance) in instances.iter().take(LISTED_MAX) {
             tr {
-                th scope="row" translate="no" { (printable(&instance.name)) }
-                td { (protection_badge(cx, instance.protection)) }
-                td { (host_filter_link(&host.host)) }
+                th scope="row" translate="no" { (printable(&instance.name)) br; (protection_badge(cx, instance.protection)) }
                 td .text {
-                    (render_findings(&instance.findings))
+                    (render_findings(cx, &instance.findings))
                     @if instance.findings.is_empty() && !host.findings.is_empty() {
                         span .faint { (cx.text("coverage-as-host")) }
                     }
                 }
+                td { (host_filter_link(&host.host)) }
                 td { code { (printable(&instance.id)) } }
             }
         }
@@ -309,9 +316,8 @@ fn render_instance_table(cx: Context, filter: &CoverageFilter, matches: &[Match<
     }
     let columns = [
         "column-name",
-        "column-protection",
-        "column-host",
         "column-findings",
+        "column-host",
         "column-uuid",
     ];
     html! { @if !instances.is_empty() { (table(cx, &caption, &columns, &rows)) } }
@@ -323,8 +329,40 @@ fn host_filter_link(host: &str) -> Html {
     html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
 }
 
-fn render_findings(findings: &[Finding]) -> Html {
-    html! { @for finding in findings { p title=(finding.reason) { (with_code(&finding.message)) } } }
+/// Renders what lowers the protection, each with its remedy, and then the warnings.
+fn render_findings(cx: Context, findings: &[Finding]) -> Html {
+    let (warnings, gaps): (Vec<_>, Vec<_>) = findings
+        .iter()
+        .partition(|finding| finding.effect == Protection::Protected);
+    html! {
+        @for finding in gaps {
+            p title=(finding.reason) { strong { (render_message(cx, finding)) } }
+            p .faint { (render_remedy(cx, finding)) }
+        }
+        @for finding in warnings {
+            p title=(finding.reason) { (effect_badge(cx, finding.effect)) " " (render_message(cx, finding)) }
+        }
+    }
+}
+
+fn render_message(cx: Context, finding: &Finding) -> Html {
+    reason_text::message(cx, finding.reason.as_str(), &finding.message)
+}
+
+fn render_remedy(cx: Context, finding: &Finding) -> Html {
+    with_code(&reason_text::remedy(
+        cx,
+        finding.reason.as_str(),
+        &finding.remedy,
+    ))
+}
+
+fn effect_badge(cx: Context, effect: Protection) -> Html {
+    if effect == Protection::Protected {
+        html! { span .badge.unknown { (cx.text("coverage-warning")) } }
+    } else {
+        protection_badge(cx, effect)
+    }
 }
 
 fn protection_badge(cx: Context, protection: Protection) -> Html {

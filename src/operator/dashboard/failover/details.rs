@@ -280,21 +280,34 @@ async fn read_affected_instances(
     );
     let may_evacuate = is_before_evacuation && !incident.is_alarm();
     let awaits_plan = may_evacuate && incident.instances.is_empty() && incident.closed.is_none();
+    let journal = cache.failover.journal()?;
+    let outages = or_empty(journal.outages_of_incidents(&[incident.id]).await)?;
+    let accounts = account_for(incident, &outages);
+    let accounts = accounts
+        .iter()
+        .map(|account| accounted_instance(language, account));
     if !awaits_plan {
-        let journal = cache.failover.journal()?;
-        let outages = or_empty(journal.outages_of_incidents(&[incident.id]).await)?;
-        let accounts = account_for(incident, &outages);
-        return Ok(accounts
-            .iter()
-            .map(|account| accounted_instance(language, account))
-            .collect());
+        return Ok(accounts.collect());
     }
-    if let Some(preview) = preview
-        && !preview.instances.is_empty()
-    {
-        return Ok(preview.instances.iter().map(previewed_instance).collect());
+    let mut instances = match preview {
+        Some(preview) if !preview.instances.is_empty() => {
+            preview.instances.iter().map(previewed_instance).collect()
+        }
+        _ => read_reported_instances(cache, &incident.host).await?,
+    };
+    // These guests may be down already.
+    for account in accounts {
+        if let Some(instance) = instances
+            .iter_mut()
+            .find(|instance| instance.id == account.id)
+        {
+            instance.project = account.project;
+            instance.outcome = account.outcome;
+            instance.outcome_words = account.outcome_words;
+            instance.downtime_seconds = account.downtime_seconds;
+        }
     }
-    read_reported_instances(cache, &incident.host).await
+    Ok(instances)
 }
 
 /// Returns the instances that a host's agent last reported, or none if they cannot be read in time.

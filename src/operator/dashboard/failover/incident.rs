@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 
 use ha_decider::journal::Entry;
 use ha_decider_core::outages::OutageState;
-use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase, Verdict};
+use ha_decider_core::{Assessment, Ending, EventKind, Incident, InstanceState, Phase, Verdict};
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_support::text::{printable, sanitize};
@@ -95,6 +95,9 @@ fn render_facts(cx: Context, details: &Details) -> Html {
         Origin::Drill | Origin::Drain => "incident-started-at",
     };
     html! {
+        @if let Some(closure) = &incident.closed && closure.ending == Ending::Abandoned {
+            p lang="en" { (with_code(&closure.message)) }
+        }
         @if let Some(assessment) = assessment {
             p { (tr!(cx.language, "incident-evidence", evidence = sanitize(&assessment.evidence))) }
         }
@@ -290,7 +293,7 @@ fn render_instance_table(cx: Context, details: &Details) -> Html {
         "column-name",
         "column-state",
         "column-detail",
-        "column-after",
+        "column-state-after",
     ];
     html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } } }
 }

@@ -13,7 +13,7 @@ use super::details::{IncidentQuery, Listing};
 use super::summary::{badge, cause, decider_status, elapsed, link, situation};
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::Failover;
-use crate::dashboard::layout::{self, host_link, table, timestamp};
+use crate::dashboard::layout::{self, filter_field, host_link, table, timestamp};
 
 /// Maximum number of open incidents in the table. The API returns all of them.
 const OPEN_MAX: usize = 200;
@@ -36,11 +36,9 @@ pub(super) fn page(
         @if !missing_sources.is_empty() {
             p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing_sources))) }
         }
-        form #filter {
-            label { (cx.text("incident-closed-since")) " " input name="since" value=(query.since) placeholder="7d"; }
-            label {
-                (cx.text("column-host")) " " input name="host" value=(query.host) placeholder=(cx.text("page-all"));
-            }
+        form #filter autocomplete="off" {
+            (filter_field(cx, "incident-closed-since", "since", &query.since, "7d"))
+            (filter_field(cx, "column-host", "host", &query.host, &cx.text("page-all")))
             button { (cx.text("page-apply")) }
         }
         @match listing {

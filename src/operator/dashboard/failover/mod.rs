@@ -18,6 +18,6 @@ mod list;
 mod summary;
 
 pub(super) use self::summary::{
-    decider_status, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
-    overview,
+    decider_status, has_warnings, host_badges, hosts_with_cards, incident_of, is_blocked,
+    open_incidents, overview,
 };

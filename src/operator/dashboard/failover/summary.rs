@@ -7,17 +7,20 @@
 
 use ha_decider::journal::DeciderStatus;
 use ha_decider_core::coverage::Reason;
-use ha_decider_core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
+use ha_decider_core::{
+    Assessment, Ending, Gate, Incident, Mode, NextCommand, Opener, Pause, Phase, Preview,
+};
 use ha_model::UtcTime;
 use ha_status::i18n::tr;
 use ha_status::{HostView, Problem};
-use ha_support::text::{age, printable};
+use ha_support::text::printable;
 use maud::{Html, html};
 
 use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::{Failover, FailoverResult};
-use crate::dashboard::layout::{self, countdown, iso, with_code};
-use crate::{guest_account, incident_summary};
+use crate::dashboard::layout::{self, countdown, iso, with_code, with_times};
+use crate::dashboard::reason_text;
+use crate::{durations, guest_account, incident_summary, left_disabled};
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
@@ -43,7 +46,8 @@ pub(in crate::dashboard) fn overview(
         .collect();
     let is_fleet_page = host.is_none();
     html! {
-        @if is_fleet_page || !open.is_empty() { (decider_status(cx, failover)) }
+        @if is_fleet_page || !open.is_empty() || is_held(failover) { (decider_status(cx, failover)) }
+        (render_left_disabled(cx, failover, host))
         @if !open.is_empty() {
             ul .failovers aria-label=(cx.text("incident-open")) {
                 @for incident in open.iter().take(CARDS_MAX) { (render_card(cx, failover, incident, problems)) }
@@ -53,6 +57,37 @@ pub(in crate::dashboard) fn overview(
             }
         }
     }
+}
+
+/// Whether no host would be fenced now, because there is no leader, or an operator has suspended it.
+fn is_held(failover: &Failover) -> bool {
+    let is_stopped = failover
+        .leader_status()
+        .is_some_and(|status| status.is_stopped);
+    is_stopped || failover.pause.is_some() || (failover.has_run && failover.leader().is_none())
+}
+
+/// Renders the hosts that stay disabled in Nova, either only `host` or all.
+fn render_left_disabled(cx: Context, failover: &Failover, host: Option<&str>) -> Html {
+    let hosts = failover.leader_status().into_iter();
+    let hosts = hosts.flat_map(|status| &status.left_disabled);
+    html! {
+        @for disabled in hosts.filter(|disabled| host.is_none_or(|host| disabled.host == host)) {
+            ul .failovers { li .card.busy { (with_code(&left_disabled::describe(disabled, cx.language))) } }
+        }
+    }
+}
+
+/// Whether the journal shows something wrong that neither blocks a failover nor is an incident.
+pub(in crate::dashboard) fn has_warnings(failover: &FailoverResult) -> bool {
+    let Ok(failover) = failover else {
+        return true;
+    };
+    failover.leader_status().is_some_and(|status| {
+        let audit = status.guests.as_ref();
+        !status.left_disabled.is_empty()
+            || audit.is_some_and(|account| guest_account::is_stale(account, failover.now))
+    })
 }
 
 /// Returns the open incidents, or none if the journal could not be read.
@@ -70,14 +105,13 @@ pub(in crate::dashboard) fn hosts_with_cards(
         .map(|incident| incident.host.as_str())
 }
 
-/// Whether the leader reports a condition that would block a failover.
+/// Whether something would block a failover.
 pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
     let Ok(failover) = failover else {
         return false;
     };
-    failover
-        .leader_status()
-        .is_some_and(|status| !status.blockers.is_empty())
+    let leader = failover.leader_status();
+    is_held(failover) || leader.is_some_and(|status| !status.blockers.is_empty())
 }
 
 /// A host's open incident. A failover or drain takes precedence over an alarm about its guests.
@@ -124,9 +158,10 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
             li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
             @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
         }
+        @if let Some(pause) = &failover.pause { (render_pause(cx, pause)) }
         @if let Some(status) = failover.leader_status() {
             @if let Some(account) = &status.guests {
-                p .decider { (guest_account::describe(account, cx.language)) }
+                p .decider { (with_times(&guest_account::describe(account, failover.now, cx.language))) }
             }
             (render_blockers(cx, status))
             @let count = status.hosts_in_shared_outage;
@@ -147,18 +182,36 @@ fn render_why_no_leader(cx: Context, failover: &Failover) -> Html {
     }
 }
 
-/// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
+fn render_pause(cx: Context, pause: &Pause) -> Html {
+    let text = tr!(
+        cx.language,
+        "decider-paused",
+        until = pause.until.to_second_text(),
+        user = printable(&pause.by),
+        reason = printable(&pause.reason)
+    );
+    html! {
+        ul .failovers { li .card.urgent {
+            strong { (cx.text("decider-blocked")) }
+            p { (with_times(&text)) }
+            p .faint { (with_code(&reason_text::remedy(cx, Reason::Paused.as_str(), Reason::Paused.remedy()))) }
+        } }
+    }
+}
+
+/// Renders the conditions that block a failover, except the stop file and the pause, which have their own places.
 fn render_blockers(cx: Context, status: &DeciderStatus) -> Html {
+    let shown_elsewhere = [Reason::StopFile, Reason::Paused].map(Reason::as_str);
     let blockers = status
         .blockers
         .iter()
-        .filter(|blocker| blocker.code != Reason::StopFile.as_str());
+        .filter(|blocker| !shown_elsewhere.contains(&blocker.code.as_str()));
     html! {
         @for blocker in blockers {
             ul .failovers { li .card.urgent {
                 strong { (cx.text("decider-blocked")) }
-                p lang="en" { (with_code(&blocker.message)) }
-                p .faint lang="en" { (with_code(&blocker.remedy)) }
+                p { (reason_text::message(cx, &blocker.code, &blocker.message)) }
+                p .faint { (with_code(&reason_text::remedy(cx, &blocker.code, &blocker.remedy))) }
             } }
         }
     }
@@ -282,14 +335,9 @@ pub(super) fn badge(cx: Context, incident: &Incident) -> Html {
     html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
 }
 
-/// Formats the time from the host's failure to `at`. Durations under an hour are shown to the second.
+/// Formats the time from the host's failure to `at`.
 pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
-    let seconds = at.seconds_since(incident.began_at()).max(0.0).round();
-    match seconds {
-        ..120.0 => format!("{seconds} s"),
-        ..3600.0 => format!("{} min {} s", (seconds / 60.0).floor(), seconds % 60.0),
-        _ => age(seconds),
-    }
+    durations::exact(at.seconds_since(incident.began_at()))
 }
 
 /// Returns the end of the grace period, or `None` if no grace period is in progress.
@@ -316,7 +364,7 @@ pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -
     if awaits_fence && has_host_failed {
         situation_before_fence(cx, failover, incident)
     } else {
-        html! { (incident_summary::situation(cx.language, incident)) }
+        with_code(&incident_summary::situation(cx.language, incident))
     }
 }
 
@@ -343,14 +391,28 @@ fn situation_before_fence(cx: Context, failover: &Failover, incident: &Incident)
         return html! { (tr!(cx.language, "situation-would-fence", age = elapsed(incident, at))) };
     }
     // The grace period is over, so the fence is due unless a closed gate holds it back.
-    let closed = assessment
-        .closed_gates()
-        .map(|report| label(cx, "gate", report.gate.as_str()));
-    let closed = cx.language.list(closed);
-    if closed.is_empty() {
+    if assessment.closed_gates().next().is_none() {
         html! { (cx.text("situation-due")) }
     } else {
-        html! { (tr!(cx.language, "situation-held", gates = closed)) }
+        render_closed_gates(cx, incident, assessment)
+    }
+}
+
+/// Names the closed gates, says what happens when they open, and gives the command if an approval opens one.
+fn render_closed_gates(cx: Context, incident: &Incident, assessment: &Assessment) -> Html {
+    let closed = || assessment.closed_gates();
+    let gates = closed().map(|report| label(cx, "gate", report.gate.as_str()));
+    let acts = assessment.mode != Mode::Observe;
+    html! {
+        (tr!(cx.language, "situation-held", gates = cx.language.list(gates)))
+        @if acts && closed().any(|report| report.gate == Gate::MassFailure) {
+            span .prevent { (cx.text("situation-mass-failure")) }
+        }
+        @if acts && closed().any(|report| report.opened_by == Some(Opener::Approval)) {
+            span .prevent {
+                (cx.text("situation-approve")) " " code { (NextCommand::ApproveFence.line(incident.id, &incident.host)) }
+            }
+        }
     }
 }
 
@@ -367,6 +429,7 @@ fn render_countdown(
     html! {
         (cx.text(countdown_key(assessment))) " " strong { (countdown(now, end)) }
         progress max=(grace_seconds) value=(seconds_left) data-until=(iso(end)) aria-hidden="true" {}
+        @if countdown_key(assessment) == "situation-held-in" { (render_closed_gates(cx, incident, assessment)) }
         @if assessment.mode != Mode::Observe {
             span .prevent {
                 (cx.text("situation-prevent")) " " code {

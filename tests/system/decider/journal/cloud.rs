@@ -80,6 +80,8 @@ impl Cloud {
             missing: Vec::new(),
             hosts_in_shared_outage: 0,
             guests: None,
+            left_disabled: Vec::new(),
+            is_coverage_outdated: false,
             blockers: Vec::new(),
         };
         journal.announce("ctl-1", &status).await.unwrap();

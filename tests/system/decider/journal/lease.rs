@@ -65,6 +65,8 @@ on_each_engine! {
             missing: vec!["Nova".to_owned()],
 hosts_in_shared_outage: 0,
 guests: None,
+left_disabled: Vec::new(),
+is_coverage_outdated: false,
 blockers: Vec::new(),
         };
         leader.announce("ctl-2", &status).await.unwrap();
