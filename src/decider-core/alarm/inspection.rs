@@ -37,6 +37,9 @@ const INSPECTION_DELAY: Duration = seconds(45);
 /// Maximum number of concurrent inspections. The hosts that have waited longest go first.
 const INSPECTIONS_MAX: usize = 8;
 
+/// The same, including the inspections that ask nothing of Nova. A shared outage needs one of every host.
+const INSPECTIONS_WITHOUT_NOVA_MAX: usize = 40;
+
 /// Marks the hosts whose guests have had trouble since the previous listing.
 pub(crate) fn record_listing(state: &mut State, finished: Finished<&Outcome>) {
     let finished = finished.try_map(Outcome::try_as_guest_trouble_ref);
@@ -228,14 +231,21 @@ fn send_due_requests(
             let action = survey_action(state, name, host, watched, timer);
             send(state, name, watched, action, timer);
         } else if is_due(watched, host, timer) && !watched.awaits_incident {
-            due.push((name, watched));
+            due.push((name, host, watched));
         }
     }
-    due.sort_by_key(|(_, watched)| watched.inspected_at);
-    for (name, watched) in due
-        .into_iter()
-        .take(INSPECTIONS_MAX.saturating_sub(running))
-    {
+    due.sort_by_key(|(_, _, watched)| watched.inspected_at);
+    for (name, host, watched) in due {
+        let limit = if spares_nova(state, name, host, watched) {
+            INSPECTIONS_WITHOUT_NOVA_MAX
+        } else {
+            INSPECTIONS_MAX
+        };
+        // No host may overtake one that has waited longer, or that one would never get its turn.
+        if running >= limit {
+            break;
+        }
+        running += 1;
         watched.has_news = false;
         send(state, name, watched, Action::ListGuests, timer);
     }
@@ -266,6 +276,12 @@ fn is_due(watched: &WatchedHost, host: &Host, timer: Timer) -> bool {
 }
 
 /// Nova is not asked about an unfenced host that has lost its storage, since that may be every host of the cloud.
+fn spares_nova(state: &State, name: &str, host: &Host, watched: &WatchedHost) -> bool {
+    let incident = state.stored.incidents.get(name);
+    let is_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
+    has_lost_storage(host) && !is_fenced && !watched.needs_nova
+}
+
 fn survey_action(
     state: &State,
     name: &str,
@@ -275,8 +291,7 @@ fn survey_action(
 ) -> Action {
     let incident = state.stored.incidents.get(name);
     let is_fenced = incident.is_some_and(|incident| incident.fenced_at.is_some());
-    let spares_nova = has_lost_storage(host) && !is_fenced && !watched.needs_nova;
-    let nova_host = if watched.has_nova_failed || spares_nova {
+    let nova_host = if watched.has_nova_failed || spares_nova(state, name, host, watched) {
         None
     } else {
         state.services.of(name).map(|service| service.host.clone())
