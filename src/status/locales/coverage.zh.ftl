@@ -13,7 +13,7 @@ fix-no_agent = 在该主机上以 Nova 使用的主机名运行 ceilometer-polli
 finding-no_nova_service = Nova 中没有与该主机对应的服务。
 fix-no_nova_service = 在代理和 Nova 中使用相同的主机名，并确认 Nova 的各个 cell 正常
 finding-agent_untrusted = 该代理的读数不可信。
-fix-agent_untrusted = 运行 compute-ha doctor 并修复其发现的问题
+fix-agent_untrusted = 运行 `compute-ha doctor` 并修复其发现的问题
 finding-excused = 该主机处于维护中，或已宣布关机。
 fix-excused = 结束维护，或等待主机恢复
 finding-open_incident = 该主机有未结束的处置事件。
@@ -93,7 +93,7 @@ fix-groups_unverified = 将最新的 nova-policy.yaml 合并到 Nova 的策略�
 finding-nfs_locks = 故障主机的 NFS 锁可能不会释放。
 fix-nfs_locks = 以 vers=4.1 或更高版本挂载该导出，否则使用 nolock（docs/guide/storage.md）
 finding-autostart_possible = 该主机启动时可能自行启动虚拟机。
-fix-autostart_possible = 运行 playbook，或按该主机上 ceilometer-polling-ha --check 的提示操作
+fix-autostart_possible = 运行 playbook，或按该主机上 `ceilometer-polling-ha --check` 的提示操作
 finding-mount_not_required = nova-compute 可能在共享目录未挂载时启动。
 fix-mount_not_required = 运行 playbook，或在 nova-compute 的单元中为该目录添加 RequiresMountsFor（docs/guide/storage.md）
 finding-volumes_unverified = 无法读取该实例的卷。
