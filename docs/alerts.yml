@@ -247,6 +247,15 @@ groups:
           summary: 'No decider holds the lease'
           description: 'Failed hosts are not fenced or evacuated. Check `/readyz` and the log of each decider; the database may be unavailable.'
           runbook: 'docs/guide/alerts.md#no-leader'
+      - alert: CeilometerHaDeciderStandbyLost
+        expr: 'count(ceilometer_ha_decider_leader) < max_over_time(count(ceilometer_ha_decider_leader)[1d:1m])'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A decider has stopped'
+          description: 'Fewer deciders run than within the last day, so the loss of another may leave none. Start `compute-ha-decider` again.'
+          runbook: 'docs/guide/alerts.md#lost-standby'
       - alert: CeilometerHaDeciderEvidenceStale
         expr: 'ceilometer_ha_decider_evidence_lag_seconds > 10'
         for: 1m

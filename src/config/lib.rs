@@ -52,7 +52,7 @@ pub use types::connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode, host_in,
 };
 pub use types::container_mount::ContainerMount;
-pub use types::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
+pub use types::decider::{ClusterMode, DeciderMode, DrainMode, EventSeverity, SmtpTls};
 pub use types::dns_name::is_dns_name;
 pub use types::quorum::Quorum;
 pub use types::storage_entries::services_of;

@@ -100,6 +100,8 @@ codes! {
         /// A condition that would block a failover has appeared. `Unblocked` reports its end.
         Blocked = "blocked",
         Unblocked = "unblocked",
+        /// A notification about the incident was delivered, or has failed.
+        Notification = "notification",
         WouldDrain = "would_drain",
         /// A guest runs on this host and on another.
         Duplicate = "duplicate",

@@ -22,7 +22,7 @@ use super::spec::{
 use crate::Subnet;
 use crate::types::command::{CommandLine, PluginSpec};
 use crate::types::container_mount::ContainerMount;
-use crate::types::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
+use crate::types::decider::{ClusterMode, DeciderMode, DrainMode, EventSeverity, SmtpTls};
 use crate::types::quorum::Quorum;
 use crate::types::storage_entries;
 use crate::types::transport::BrokerSettings;
@@ -629,6 +629,8 @@ options! {
     NotifySettings in "decider" {
         /// Up to 20 addresses that are notified of incidents; each gets its own mail.
         mail_to: Vec<String>;
+        /// The least severity of the events that are mailed.
+        mail_min_severity: EventSeverity = "info";
         /// Sender address. Default: compute-ha at this host's name.
         mail_from: Option<String>;
         /// Name or address of the SMTP server; required with mail_to.
@@ -645,11 +647,17 @@ options! {
         smtp_password_file: Option<PathBuf>;
         /// File containing the URL to which incidents are posted, which other users must not be able to read.
         webhook_url_file: Option<PathBuf>;
+        /// The least severity of the events that are posted.
+        webhook_min_severity: EventSeverity = "info";
         /// PEM CA bundle for the webhook; replaces the system CAs.
         webhook_ca_file: Option<PathBuf>;
         /// Whether a Prometheus scrapes the deciders and sends the alerts of docs/alerts.yml to a person. Outside
         /// observe mode, this, mail_to or webhook_url_file is required.
         prometheus_alerts: bool = "false";
+        /// What notifications call this cloud. Default: the name of the sending decider's host.
+        cloud_name: Option<String>;
+        /// The dashboard's address, such as https://ha.example.org:8780, under which notifications link to incidents.
+        dashboard_url: Option<String>;
         /// Minimum seconds between two notifications to one recipient. Events in between are sent together.
         notification_interval: Duration = "30", range: 1.0..=3600.0;
         /// Seconds allowed for one attempt to send a notification.

@@ -32,6 +32,17 @@ words! {
         Auto = "auto",
     }
 
+    /// How urgent an event is, from the least to the most. Alertmanager and paging services use the same names.
+    EventSeverity {
+        /// Something that an operator has ordered, or the end of some trouble.
+        #[default]
+        Info = "info",
+        /// A failure that the decider is handling, or a fault that can wait for working hours.
+        Warning = "warning",
+        /// Guests stay down, or a disk is in danger, until a person acts.
+        Critical = "critical",
+    }
+
     /// How the connection to the SMTP server is encrypted.
     SmtpTls {
         /// STARTTLS is required.

@@ -387,9 +387,26 @@ impl Job {
         self.journal
             .publish(self.token, LATEST_KIND, &documents, &[])
             .await?;
+        if result.is_ok() {
+            self.renew_project_names().await?;
+        }
         self.journal.close().await;
         self.database.close().await;
         result
+    }
+
+    /// Stores the projects' current names. If Keystone refuses or fails, the earlier ones stay in use.
+    async fn renew_project_names(&self) -> Result<(), JournalError> {
+        let Some(nova) = &self.nova else {
+            return Ok(());
+        };
+        match nova.detached().project_names().await {
+            Ok(names) => self.journal.store_project_names(self.token, names).await,
+            Err(failure) => {
+                tracing::debug!("failed to list the projects: {}", Chain(&failure));
+                Ok(())
+            }
+        }
     }
 
     /// Reads what the previous attempt at a report has published.

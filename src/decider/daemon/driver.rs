@@ -454,6 +454,8 @@ impl Driver {
         // If this commit fails, the next term detects the blockers again, so no journal entry is lost.
         term.update_blockers(journal, &setup.policy, &self.facts)
             .await?;
+        term.update_arrangement(journal, &setup.policy, &self.facts)
+            .await?;
 
         if is_hand_over_requested {
             Ok(AfterStep::HandOver)

@@ -238,6 +238,10 @@ impl Leadership {
             blockers: self.blockers().to_vec(),
             guests: state.and_then(State::guest_account).cloned(),
             left_disabled: state.map(State::hosts_left_disabled).unwrap_or_default(),
+            lost_standbys: self
+                .term
+                .as_ref()
+                .map_or_else(Vec::new, |term| term.lost_standbys(decider.read_at)),
             is_coverage_outdated: self
                 .term
                 .as_ref()

@@ -25,6 +25,7 @@
 //! | `setup` | the settings that a reload replaces |
 //! | `health`, `telemetry` | health endpoints, metrics and log lines |
 
+mod arrangement;
 mod audit;
 mod blockers;
 mod continuity;

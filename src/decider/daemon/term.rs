@@ -20,6 +20,7 @@ use ha_support::clock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
+use super::arrangement::Arrangement;
 use super::audit::PendingAudit;
 use super::blockers::{self, Blockers};
 use super::coverage::Schedule;
@@ -61,6 +62,8 @@ pub(super) struct Term {
     /// The latest step's previews of pending fences, which wait here until they are published for the dashboard.
     previews: Vec<Preview>,
     publisher: PreviewPublisher,
+    /// None until it has been loaded.
+    arrangement: Option<Arrangement>,
 }
 
 /// The result of a step whose report is in the journal.
@@ -91,7 +94,29 @@ impl Term {
             replies: Vec::new(),
             previews: Vec::new(),
             publisher: PreviewPublisher::default(),
+            arrangement: None,
         }
+    }
+
+    /// Journals a change of mode, and notes which standbys run.
+    pub(super) async fn update_arrangement(
+        &mut self,
+        journal: &Journal,
+        policy: &Policy,
+        facts: &Facts,
+    ) -> Result<(), JournalError> {
+        let arrangement = match &mut self.arrangement {
+            Some(arrangement) => arrangement,
+            None => self.arrangement.insert(Arrangement::load(journal).await?),
+        };
+        arrangement
+            .update(journal, self.token, policy, &facts.decider)
+            .await
+    }
+
+    pub(super) fn lost_standbys(&self, now: UtcTime) -> Vec<String> {
+        let arrangement = self.arrangement.as_ref();
+        arrangement.map_or_else(Vec::new, |arrangement| arrangement.lost_standbys(now))
     }
 
     /// The number of incidents in the phase `evacuating`.

@@ -48,6 +48,15 @@ impl Journal {
         })
     }
 
+    /// Journals a change that has been made outside the journal. `host` is empty if it concerns none.
+    pub async fn record_action(&self, host: &str, message: &str) -> Result<(), JournalError> {
+        let hosts = [host.to_owned()];
+        transaction!(self, |session| {
+            lock_journal(session).await?;
+            append(session, &hosts, message).await
+        })
+    }
+
     /// Returns the newest `limit` actions of operators in a period, oldest first. With a host, it leaves out those about
     /// other hosts.
     pub async fn actions(

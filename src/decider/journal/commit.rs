@@ -79,6 +79,17 @@ impl Journal {
         Ok(())
     }
 
+    /// Journals events that belong to no step, if this decider still holds the lease.
+    pub async fn add_entries(&self, token: u64, events: &[Event]) -> Result<(), JournalError> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        transaction!(self, |session| {
+            self.hold(session, token).await?;
+            store_events(session, token, events).await
+        })
+    }
+
     /// Takes this handle's copy of the stored records, from which a commit computes what has changed. A copy from an
     /// earlier lease is discarded, because another leader may have written since.
     fn take_record_cache(&self, token: u64) -> RecordCache {

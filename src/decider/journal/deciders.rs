@@ -45,6 +45,9 @@ pub struct DeciderStatus {
     pub guests: Option<GuestAccount>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_disabled: Vec<LeftDisabled>,
+    /// The hosts whose decider has stopped within the last day.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_standbys: Vec<String>,
     /// Whether a pause, a maintenance or a fence device has changed since the latest coverage report.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_coverage_outdated: bool,

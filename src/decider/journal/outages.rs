@@ -142,6 +142,19 @@ impl Journal {
                 .any(|label| label.project == project))
     }
 
+    /// Returns the names and projects of the guests that a host has last reported as active.
+    pub async fn active_guests(&self, host: &str) -> Result<Vec<Label>, JournalError> {
+        let text = "SELECT metadata FROM ha_present \
+             WHERE observer = ? AND meter = 'instance.state' AND place <> 'gone' AND value NOT IN (5, 6)";
+        let rows: Vec<String> = query!(self.reader, |session| {
+            Ok(session
+                .fetch_all(READ_OPERATION, text, values![host])
+                .await?)
+        })?;
+        let labels = rows.iter().map(|metadata| serde_json::from_str(metadata));
+        Ok(labels.flatten().collect())
+    }
+
     async fn has_row(&self, select: &str, values: Vec<SqlValue>) -> Result<bool, JournalError> {
         let text = AssertSqlSafe(format!("{select} LIMIT 1"));
         let rows: Vec<i64> = query!(self.reader, |session| {

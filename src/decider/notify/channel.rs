@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_config::spec::OptionSpec;
-use ha_config::{NotifySettings, Problem};
+use ha_config::{EventSeverity, NotifySettings, Problem};
 use ha_fence::secret_file;
 use ha_model::{Secret, closed_list};
+use reqwest::Url;
 
 use super::error::{SendError, invalid};
 use super::mail::{self, Relay};
@@ -28,6 +29,7 @@ closed_list! {
 pub(crate) struct Channel {
     target: Target,
     timeout: Duration,
+    min_severity: EventSeverity,
 }
 
 #[derive(Clone)]
@@ -51,15 +53,31 @@ impl Channel {
                 Err(problem) => problems.push(problem),
             }
         }
+        let is_web_address = |url: &String| {
+            Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+        };
+        if !settings.dashboard_url.iter().all(is_web_address) {
+            let why = "expected an address such as https://ha.example.org:8780";
+            problems.push(invalid(&NotifySettings::dashboard_url, why));
+        }
         if !problems.is_empty() {
             return Err(problems);
         }
 
-        let timeout = settings.notification_timeout;
-        Ok(targets
-            .into_iter()
-            .map(|target| Channel { target, timeout })
-            .collect())
+        let channel = |target| Channel {
+            timeout: settings.notification_timeout,
+            min_severity: match target {
+                Target::Mail(..) => settings.mail_min_severity,
+                Target::Webhook(_) => settings.webhook_min_severity,
+            },
+            target,
+        };
+        Ok(targets.into_iter().map(channel).collect())
+    }
+
+    /// Whether an event of this severity is sent on the channel.
+    pub(crate) fn takes(&self, severity: EventSeverity) -> bool {
+        severity as u8 >= self.min_severity as u8
     }
 
     /// Returns the channel's name for logs and the database. It contains no secret.

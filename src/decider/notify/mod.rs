@@ -15,9 +15,12 @@ mod mail;
 mod mail_tls;
 mod message;
 mod mime;
+mod text;
 mod webhook;
 mod webhook_body;
 
 pub(crate) use self::channel::{Channel, Medium};
 pub(crate) use self::error::SendError;
-pub(crate) use self::message::{Event, Kind, Notification, OutageTotals, Remedy, fit_outages};
+pub(crate) use self::message::{
+    Action, Event, Kind, Notification, OutageTotals, Remedy, fit_outages,
+};

@@ -26,6 +26,11 @@ pub(super) fn build(url: &Url, notification: &Notification) -> Value {
     let mut body = Map::new();
     body.insert("id".to_owned(), json!(notification.id));
     body.insert("decider".to_owned(), json!(notification.decider));
+    body.insert("cloud".to_owned(), json!(notification.cloud));
+    body.insert(
+        "severity".to_owned(),
+        json!(notification.severity().to_string()),
+    );
     body.insert("text".to_owned(), json!(text));
     body.insert("events".to_owned(), json!(notification.events));
     // A Teams workflow accepts any JSON, but shows only cards.

@@ -16,6 +16,7 @@ mod marks;
 mod masakari;
 mod placement;
 mod ports;
+mod projects;
 mod queued;
 mod rebuilds;
 mod records;

@@ -125,6 +125,7 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
         hosts_in_shared_outage: 0,
         guests: None,
         left_disabled: Vec::new(),
+        lost_standbys: Vec::new(),
         is_coverage_outdated: false,
         blockers: Vec::new(),
     };
@@ -293,6 +294,7 @@ async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_n
         hosts_in_shared_outage: 0,
         guests: None,
         left_disabled: Vec::new(),
+        lost_standbys: Vec::new(),
         is_coverage_outdated: false,
         blockers: Vec::new(),
     };

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use ha_decider_core::{EventKind, Mode, Phase};
+use ha_decider_core::{Ending, EventKind, Mode, Phase};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::Entry;
@@ -22,6 +22,8 @@ pub(super) struct Cursor {
     /// The incidents whose opening has not been reported yet, because they opened in `observe` mode and are still
     /// within their grace period.
     pub(super) unannounced: BTreeSet<u64>,
+    /// The incidents whose latest event has said that the host is evacuated. Its return is then no news.
+    pub(super) evacuated: BTreeSet<u64>,
 }
 
 impl Cursor {
@@ -65,7 +67,9 @@ impl Cursor {
             EventKind::Closed => {
                 // The end is reported only if the opening was.
                 let was_unannounced = self.unannounced.remove(&incident);
-                if was_unannounced {
+                let is_expected = self.evacuated.remove(&incident)
+                    && message_code(entry) == Ending::Recovered.as_str();
+                if was_unannounced || is_expected {
                     None
                 } else {
                     Some(Kind::Closed)
@@ -74,9 +78,11 @@ impl Cursor {
             EventKind::NeedsOperator => {
                 // This notification also announces the incident.
                 self.unannounced.remove(&incident);
+                self.evacuated.remove(&incident);
                 Some(Kind::NeedsOperator)
             }
             EventKind::Phase if message_code(entry) == Phase::Evacuated.as_str() => {
+                self.evacuated.insert(incident);
                 Some(Kind::Evacuated)
             }
             EventKind::Phase if message_code(entry) == Phase::Drained.as_str() => {

@@ -4,10 +4,12 @@
 //!
 //! Pure: no I/O and no clock.
 
-use ha_decider_core::outages::Outage;
+use std::collections::BTreeMap;
+
 use ha_decider_core::{Incident, Mode, Need, NeedCode, NextCommand, Phase, Policy};
 
 use super::cursor::message_code;
+use super::urgency;
 use crate::journal::Entry;
 use crate::notify::{Event, Kind, OutageTotals, Remedy};
 
@@ -16,32 +18,42 @@ pub(super) fn mode_of(incident: Option<&Incident>, policy: &Policy) -> Mode {
     incident.map_or(policy.mode, |incident| policy.mode_of(&incident.cluster))
 }
 
-/// Builds the notification event for a journal entry. Only an open incident gets a remedy.
+/// Builds the notification event for a journal entry, without its guests. Only an open incident gets a remedy.
 pub(super) fn describe(
     entry: Entry,
     kind: Kind,
     incident: Option<&Incident>,
-    outages: Vec<Outage>,
     policy: &Policy,
+    dashboard_url: Option<&str>,
 ) -> Event {
     let remedy = match incident {
         Some(incident) if incident.closed.is_none() => choose_remedy(&entry, kind, incident),
         _ => None,
     };
-    let outages: Vec<_> = outages.into_iter().map(Into::into).collect();
+    let mode = mode_of(incident, policy);
+    let (severity, action) = urgency::of(kind, message_code(&entry), incident, mode);
+    let is_about_incident = !matches!(kind, Kind::Crash | Kind::Duplicate);
+    let next = incident
+        .and_then(|incident| urgency::next_step(incident, mode, policy.grace.as_secs_f64()));
+    let page = dashboard_url.zip(entry.incident);
     Event {
         id: entry.id,
         at: entry.at,
         kind,
         // The ID 0 stands for no incident.
         incident: entry.incident.unwrap_or_default(),
-        mode: mode_of(incident, policy),
+        severity,
+        action,
+        mode,
+        next: if is_about_incident { next } else { None },
+        url: page.map(|(url, id)| format!("{}/incidents/{id}", url.trim_end_matches('/'))),
+        guests: BTreeMap::new(),
         cluster: incident.map(|incident| incident.cluster.clone()),
         verdict: incident.map(|incident| incident.verdict),
         state: incident.map(Incident::state),
         remedy,
-        outage_totals: OutageTotals::of(&outages),
-        outages,
+        outage_totals: OutageTotals::default(),
+        outages: Vec::new(),
         host: entry.host,
         message: entry.message,
     }

@@ -18,6 +18,7 @@ mod event;
 mod outage;
 mod queue;
 mod test_command;
+mod urgency;
 mod worker;
 
 use std::sync::Arc;

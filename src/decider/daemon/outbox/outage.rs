@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use ha_decider_core::Mode;
 use ha_support::clock;
 use tokio::task::JoinSet;
 
+use super::event::describe;
 use crate::daemon::setup::Setup;
-use crate::notify::{Channel, Event, Kind, Notification, OutageTotals};
+use crate::journal::Entry;
+use crate::notify::{Channel, Kind, Notification};
 
 /// How long an outage lasts before it is notified. A failover of the database takes less time.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
@@ -16,7 +17,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// The pause between attempts to deliver a notification.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-const CODE: &str = "database_unavailable";
+pub(super) const DATABASE_UNAVAILABLE: &str = "database_unavailable";
 
 #[derive(Default)]
 pub(super) struct DatabaseOutage {
@@ -38,13 +39,23 @@ impl DatabaseOutage {
         let Some((kind, message)) = self.advance(host, began, clock::now(), problem) else {
             return;
         };
-        let event = event(kind, message, setup.policy.mode);
-        let Some(notification) = Notification::new(host, vec![event]) else {
+        let entry = Entry {
+            id: 0,
+            at: clock::utc(),
+            host: String::new(),
+            incident: None,
+            kind: String::new(),
+            message,
+        };
+        let event = describe(entry, kind, None, &setup.policy, None);
+        let severity = event.severity;
+        let Some(notification) = Notification::new(host, &setup.notifications, vec![event]) else {
             return;
         };
         let retry_period = setup.notifications.notification_retry_period;
         self.deliveries = JoinSet::new();
-        for channel in &setup.files.channels {
+        let channels = setup.files.channels.iter();
+        for channel in channels.filter(|channel| channel.takes(severity)) {
             let delivery = deliver(channel.clone(), notification.clone(), retry_period);
             self.deliveries.spawn(delivery);
         }
@@ -61,7 +72,8 @@ impl DatabaseOutage {
         let Some(problem) = problem else {
             self.since = None;
             let was_notified = std::mem::take(&mut self.is_notified);
-            return was_notified.then(|| (Kind::Unblocked, format!("{CODE}: resolved")));
+            return was_notified
+                .then(|| (Kind::Unblocked, format!("{DATABASE_UNAVAILABLE}: resolved")));
         };
         let since = *self.since.get_or_insert(began);
         if self.is_notified || now.saturating_duration_since(since) < OUTAGE_MAX {
@@ -69,27 +81,9 @@ impl DatabaseOutage {
         }
         self.is_notified = true;
         let message = format!(
-            "{CODE}: the decider on {host} has had no database for a minute, so it notices no failure: {problem}; check the database"
+            "{DATABASE_UNAVAILABLE}: the decider on {host} has had no database for a minute, so it notices no failure: {problem}; check the database"
         );
         Some((Kind::Blocked, message))
-    }
-}
-
-fn event(kind: Kind, message: String, mode: Mode) -> Event {
-    Event {
-        id: 0,
-        at: clock::utc(),
-        kind,
-        incident: 0,
-        host: String::new(),
-        message,
-        mode,
-        cluster: None,
-        verdict: None,
-        state: None,
-        remedy: None,
-        outages: Vec::new(),
-        outage_totals: OutageTotals::default(),
     }
 }
 

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ha_decider_core::outages::Outage;
-use ha_decider_core::{CRASH_AGE_MAX, EventKind, Incident};
+use ha_decider_core::{CRASH_AGE_MAX, EventKind, Incident, Verdict};
 use ha_support::log::Chain;
 
 use super::cursor::{Cursor, kind_of};
 use super::event::{describe, mode_of};
 use crate::daemon::setup::Setup;
 use crate::journal::{Entry, Journal, JournalError, OutageFilter};
-use crate::notify::{Channel, Event, Kind, OutageTotals, fit_outages};
+use crate::notify::{Channel, Event, Kind, fit_outages};
 
 /// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";
@@ -81,7 +81,11 @@ impl Queue {
     }
 
     /// Returns the events for the next notification, and the cursor position after those events.
-    pub(super) async fn read(&self, cursor: &Cursor) -> Result<(Vec<Event>, Cursor), JournalError> {
+    pub(super) async fn read(
+        &self,
+        channel: &Channel,
+        cursor: &Cursor,
+    ) -> Result<(Vec<Event>, Cursor), JournalError> {
         let mut events = Vec::new();
         let mut next = cursor.clone();
         // `sending_through` is set while a notification awaits a retry. The retry must have the same events, so it ends
@@ -95,7 +99,9 @@ impl Queue {
                 if is_beyond_retry || events.len() == EVENTS_MAX {
                     break 'pages;
                 }
-                if let Some(event) = self.advance(&mut next, entry).await? {
+                if let Some(event) = self.advance(&mut next, entry).await?
+                    && channel.takes(event.severity)
+                {
                     events.push(event);
                 }
             }
@@ -103,35 +109,58 @@ impl Queue {
                 break;
             }
         }
-        self.add_recent_outages(&mut events).await?;
+        self.add_guests(&mut events).await?;
         fit_outages(&mut events);
         Ok((events, next))
     }
 
-    /// Adds to the first events of an incident the open outages of its host, which are assigned to it only moments later.
-    async fn add_recent_outages(&self, events: &mut [Event]) -> Result<(), JournalError> {
-        let lacks_outages = |event: &Event| {
-            matches!(event.kind, Kind::Opened | Kind::NeedsOperator) && event.outages.is_empty()
-        };
-        if !events.iter().any(lacks_outages) {
+    /// Gives each event its outages and its affected guests.
+    async fn add_guests(&self, events: &mut [Event]) -> Result<(), JournalError> {
+        if events.is_empty() {
             return Ok(());
         }
-        let open = match self.reader.open_outages().await {
-            Err(JournalError::NotMigrated) => Vec::new(),
-            outages => outages?,
-        };
-        let mut by_host: BTreeMap<String, Vec<Outage>> = BTreeMap::new();
-        for outage in open {
-            by_host.entry(outage.host.clone()).or_default().push(outage);
-        }
-        for event in events.iter_mut().filter(|event| lacks_outages(event)) {
-            let of_host = by_host.get(&event.host).into_iter().flatten();
-            let own =
-                of_host.filter(|outage| outage.incident.is_none_or(|id| id == event.incident));
-            event.outages = own.cloned().map(Into::into).collect();
-            event.outage_totals = OutageTotals::of(&event.outages);
+        let projects = self.reader.project_names().await?;
+        let mut open_by_host = None;
+        for event in events {
+            let mut outages = or_no_outages(self.load_outages(event).await)?;
+            // An open outage is assigned to a new incident only moments later.
+            if outages.is_empty() && matches!(event.kind, Kind::Opened | Kind::NeedsOperator) {
+                if open_by_host.is_none() {
+                    open_by_host = Some(self.load_open_outages().await?);
+                }
+                let of_host = open_by_host
+                    .iter()
+                    .filter_map(|open| open.get(&event.host))
+                    .flatten();
+                outages.extend(
+                    of_host
+                        .filter(|outage| outage.incident.is_none_or(|id| id == event.incident))
+                        .cloned(),
+                );
+            }
+            // The first message of a failure comes before any outage is recorded.
+            let has_host_failed = event
+                .verdict
+                .is_some_and(|verdict| verdict.is_failure() || verdict == Verdict::Drill);
+            if outages.is_empty()
+                && has_host_failed
+                && matches!(event.kind, Kind::Opened | Kind::NeedsOperator)
+            {
+                for guest in self.reader.active_guests(&event.host).await? {
+                    event.add_guest(&guest.name, &guest.project, &projects);
+                }
+            }
+            event.set_outages(outages, &projects);
         }
         Ok(())
+    }
+
+    async fn load_open_outages(&self) -> Result<BTreeMap<String, Vec<Outage>>, JournalError> {
+        let mut by_host: BTreeMap<String, Vec<Outage>> = BTreeMap::new();
+        for outage in or_no_outages(self.reader.open_outages().await)? {
+            by_host.entry(outage.host.clone()).or_default().push(outage);
+        }
+        Ok(by_host)
     }
 
     /// Moves the cursor past an entry, and returns the entry's event if it must be sent.
@@ -154,44 +183,33 @@ impl Queue {
         if incident.is_none() {
             incident = self.load_incident(&entry).await?;
         }
-        let outages = self.load_outages(&entry, kind).await?;
-        Ok(Some(describe(
-            entry,
-            kind,
-            incident.as_ref(),
-            outages,
-            policy,
-        )))
+        let url = self.setup.notifications.dashboard_url.as_deref();
+        Ok(Some(describe(entry, kind, incident.as_ref(), policy, url)))
     }
 
     /// Loads the outages that an event reports.
-    async fn load_outages(&self, entry: &Entry, kind: Kind) -> Result<Vec<Outage>, JournalError> {
-        let outages = match (kind, entry.incident) {
-            (Kind::Crash, _) => self.load_outage_of_crash(entry).await,
-            (Kind::NeedsOperator | Kind::Evacuated | Kind::Closed, Some(incident)) => {
-                self.reader.outages_of_incidents(&[incident]).await
+    async fn load_outages(&self, event: &Event) -> Result<Vec<Outage>, JournalError> {
+        match event.kind {
+            Kind::Crash => self.load_outage_of_crash(event).await,
+            Kind::Opened | Kind::NeedsOperator | Kind::Evacuated | Kind::Closed => {
+                self.reader.outages_of_incidents(&[event.incident]).await
             }
             _ => Ok(Vec::new()),
-        };
-        match outages {
-            // A table that an upgrade has yet to create must not hold notifications up.
-            Err(JournalError::NotMigrated) => Ok(Vec::new()),
-            outages => outages,
         }
     }
 
-    /// Loads the latest outage of the guest whose UUID the entry's message has.
-    async fn load_outage_of_crash(&self, entry: &Entry) -> Result<Vec<Outage>, JournalError> {
+    /// Loads the latest outage of the guest whose UUID the event's message has.
+    async fn load_outage_of_crash(&self, event: &Event) -> Result<Vec<Outage>, JournalError> {
         let filter = OutageFilter {
-            since: entry.at.before(CRASH_AGE_MAX.as_secs_f64()),
-            until: entry.at,
+            since: event.at.before(CRASH_AGE_MAX.as_secs_f64()),
+            until: event.at,
             instance: None,
             project: None,
-            host: Some(&entry.host),
+            host: Some(&event.host),
             limit: PAGE_ENTRIES,
         };
         let outages = self.reader.outages(filter).await?.into_iter();
-        let of_guest = outages.filter(|outage| entry.message.contains(&outage.instance));
+        let of_guest = outages.filter(|outage| event.message.contains(&outage.instance));
         Ok(of_guest.take(1).collect())
     }
 
@@ -206,6 +224,14 @@ impl Queue {
             }
             result => result,
         }
+    }
+}
+
+/// A table that an upgrade has yet to create must not hold notifications up.
+fn or_no_outages(result: Result<Vec<Outage>, JournalError>) -> Result<Vec<Outage>, JournalError> {
+    match result {
+        Err(JournalError::NotMigrated) => Ok(Vec::new()),
+        outages => outages,
     }
 }
 

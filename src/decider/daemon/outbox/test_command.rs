@@ -19,7 +19,11 @@ pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         return crate::daemon::print_plan(&configuration);
     }
-    let notification = Notification::test(&configuration.settings.host, clock::utc());
+    let notification = Notification::test(
+        &configuration.settings.host,
+        &configuration.settings.notify,
+        clock::utc(),
+    );
     let runtime = signals::runtime()?;
     let mut failed = Vec::new();
     for channel in channels {

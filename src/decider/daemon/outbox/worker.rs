@@ -5,11 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use ha_decider_core::EventKind;
 use ha_support::backoff::Backoff;
 use ha_support::clock;
 use ha_support::log::or_warn;
 use ha_support::log::{Chain, now_and_then};
 use ha_support::metrics::{Metric as _, metrics};
+use serde_json::json;
 
 use super::cursor::Cursor;
 use super::queue::{EVENTS_MAX, Queue};
@@ -116,7 +118,7 @@ impl Worker {
 
     /// Sends at most one notification. Returns the pause before the next round.
     async fn send_next_notification(&mut self) -> Result<Duration, Failure> {
-        let (events, next_cursor) = self.queue.read(&self.cursor).await?;
+        let (events, next_cursor) = self.queue.read(&self.channel, &self.cursor).await?;
         let is_new = self.cursor.sending_through.is_none();
         if is_new && holds_crashes_back(&mut self.crashes_sent_at, &events, clock::now()) {
             return Ok(self
@@ -127,7 +129,8 @@ impl Worker {
                 .max(POLL_PERIOD));
         }
         let mut pause = POLL_PERIOD;
-        if let Some(notification) = Notification::new(&self.host, events) {
+        let settings = &self.queue.setup.notifications;
+        if let Some(notification) = Notification::new(&self.host, settings, events) {
             // Store where the notification ends before sending it, so that a retry has the same ID and events, even if
             // another decider has taken over.
             self.cursor.sending_through = Some(next_cursor.after);
@@ -151,17 +154,56 @@ impl Worker {
             Ok(()) => {
                 ATTEMPTS.inc(&[medium, DELIVERED]);
                 tracing::info!(id, events, "notified {name}");
+                self.journal_attempt(notification, &format!("delivered to {name}"))
+                    .await;
             }
             Err(error) if error.is_permanent || self.has_expired(notification).await => {
                 ATTEMPTS.inc(&[medium, DROPPED]);
                 tracing::error!(id, events, "dropped a notification to {name}: {error}");
+                self.journal_attempt(notification, &format!("never delivered to {name}: {error}"))
+                    .await;
             }
             Err(error) => {
                 ATTEMPTS.inc(&[medium, RETRIED]);
+                if self.backoff.failures() == 0 {
+                    let outcome = format!("not delivered to {name} yet, and is retried: {error}");
+                    self.journal_attempt(notification, &outcome).await;
+                }
                 return Err(Failure::Send(error));
             }
         }
         Ok(())
+    }
+
+    /// Adds the outcome of an attempt to the timeline of each incident in the notification. If that fails, the
+    /// notification is not sent again for it.
+    async fn journal_attempt(&self, notification: &Notification, outcome: &str) {
+        let Some(at) = or_warn(self.queue.reader.now().await) else {
+            return;
+        };
+        let events = notification.events.iter();
+        let entries =
+            events
+                .filter(|event| event.incident != 0)
+                .map(|event| ha_decider_core::Event {
+                    at,
+                    host: event.host.clone(),
+                    incident: Some(event.incident),
+                    kind: EventKind::Notification,
+                    message: format!(
+                        "the {} notification {} was {outcome}",
+                        event.severity,
+                        json!(event.kind)
+                    ),
+                    basis: None,
+                });
+        let entries: Vec<_> = entries.collect();
+        or_warn(
+            self.queue
+                .writer
+                .add_entries(self.queue.token, &entries)
+                .await,
+        );
     }
 
     /// Whether the notification's newest event is older than the retry period, by the database's clock.
@@ -237,7 +279,7 @@ mod tests {
             kind: String::new(),
             message: String::new(),
         };
-        describe(entry, kind, None, Vec::new(), &Policy::default())
+        describe(entry, kind, None, &Policy::default(), None)
     }
 
     #[test]

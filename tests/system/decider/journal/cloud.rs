@@ -81,6 +81,7 @@ impl Cloud {
             hosts_in_shared_outage: 0,
             guests: None,
             left_disabled: Vec::new(),
+            lost_standbys: Vec::new(),
             is_coverage_outdated: false,
             blockers: Vec::new(),
         };

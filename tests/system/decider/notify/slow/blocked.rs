@@ -29,7 +29,7 @@ async fn keystone_outage_fails_health_checks_and_sends_a_notification() {
     let post = &http.accepted(1)[0];
     assert_eq!(post["events"][0]["kind"], "blocked");
     assert!(
-        text(post).starts_with("[compute-ha] Failover is blocked"),
+        text(post).starts_with("[compute-ha] Action needed, not urgent. Failover is blocked"),
         "{post}"
     );
 }
