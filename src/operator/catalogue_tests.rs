@@ -11,7 +11,7 @@ use ha_status::ProblemKind;
 use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
-const SOURCES: [&str; 16] = [
+const SOURCES: [&str; 17] = [
     "../status",
     "../status/events",
     "../status/fleet",
@@ -21,9 +21,10 @@ const SOURCES: [&str; 16] = [
     "../standalone/demo",
     "coverage_update.rs",
     "failover_events.rs",
-    "left_disabled.rs",
+    "decider_warnings.rs",
     "guest_account.rs",
     "incident_instances.rs",
+    "incident_story.rs",
     "incident_summary.rs",
     "dashboard",
     "dashboard/failover",

@@ -2,11 +2,34 @@
 
 use ha_db::Database;
 use ha_decider::journal::{Journal, JournalError};
-use ha_model::{ChangeRow, LivenessRows, Resolved, UtcTime};
-use ha_status::i18n::Language;
-use ha_status::{Contested, Event, FleetView, Problem};
+use ha_model::{ChangeRow, LivenessRows, Name, Resolved, UtcTime};
+use ha_status::i18n::{Language, code_name};
+use ha_status::{Contested, Event, EventKind, FleetView, Problem};
 
 use crate::{failover_events, fleet_status};
+
+/// Parses the name of a kind of event. An empty text stands for all kinds.
+pub(crate) fn parse_kind(text: &str) -> Result<Option<EventKind>, String> {
+    let names = EventKind::ALL.map(code_name);
+    match EventKind::ALL
+        .into_iter()
+        .zip(&names)
+        .find(|(_, name)| *name == text)
+    {
+        Some((kind, _)) => Ok(Some(kind)),
+        None if text.is_empty() => Ok(None),
+        None => Err(format!(
+            "unknown kind {}; expected one of {}",
+            Name(text),
+            names.join(", ")
+        )),
+    }
+}
+
+/// Leaves only the events of one kind, and the notice that some are missing.
+pub(crate) fn retain_kind(events: &mut Vec<Event>, kind: Option<EventKind>) {
+    events.retain(|event| kind.is_none_or(|kind| [kind, EventKind::Omitted].contains(&event.kind)));
+}
 
 /// Selects events.
 #[derive(Debug, Clone, Copy)]

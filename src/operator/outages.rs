@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha_decider::journal::{Journal, JournalError, OutageFilter};
+use ha_decider::journal::{Journal, JournalError, OutageFilter, ProjectNames};
 use ha_decider_core::outages::Outage;
 use ha_model::{Direction, Name, UtcTime, as_text, parse_time, parse_time_range};
 use ha_status::query::{Answer, Column, Format};
@@ -30,6 +30,7 @@ const COLUMNS: &[Column] = &[
     Column::new("resumed_on", "On"),
     Column::new("incident", "Incident"),
     Column::not_in_tables("remaining"),
+    Column::not_in_tables("project_name"),
 ];
 
 /// Selects outages.
@@ -54,8 +55,8 @@ pub(crate) struct OutageQuery {
     #[arg(long)]
     pub(crate) instance: Option<String>,
 
-    /// Only the project with this ID
-    #[arg(long, value_name = "ID")]
+    /// Only the project with this name or ID
+    #[arg(long)]
     pub(crate) project: Option<String>,
 }
 
@@ -81,6 +82,9 @@ pub(crate) struct OutageReport {
     pub(crate) total: OutageTotal,
     /// The totals by project ID, which is empty if it is unknown.
     pub(crate) projects: BTreeMap<String, OutageTotal>,
+    /// The names of those projects by ID, as far as they are known.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) project_names: ProjectNames,
     /// Newest first.
     pub(crate) outages: Vec<OutageView>,
 }
@@ -102,6 +106,8 @@ pub(crate) struct OutageView {
     pub(crate) name: String,
     /// The project's ID; empty if it is unknown.
     pub(crate) project: String,
+    /// Null if it is unknown.
+    pub(crate) project_name: Option<String>,
     /// The host on which the guest stopped working.
     pub(crate) host: String,
     /// `host_failed`, `host_rebooted`, `storage_lost`, `fenced`, `drill`, `guest_crashed` or `not_running`.
@@ -149,24 +155,46 @@ impl OutageQuery {
     pub(crate) async fn read(&self, journal: &Journal) -> Result<OutageReport, ReportError> {
         let now = journal.now().await?;
         let (since, until) = self.period(now).map_err(ReportError::InvalidQuery)?;
+        let projects = journal.project_names().await?;
+        let project = given(self.project.as_ref()).map(|text| project_id(&projects, text));
         let filter = OutageFilter {
             since,
             until: until.min(now),
             instance: given(self.instance.as_ref()),
-            project: given(self.project.as_ref()),
+            project: project.transpose()?,
             host: None,
             limit: OUTAGES_MAX + 1,
         };
         let outages = journal.outages(filter).await?;
         if outages.is_empty() {
-            refuse_unknown_names(journal, filter).await?;
+            refuse_unknown_names(journal, filter, &projects).await?;
         }
         if outages.len() > OUTAGES_MAX as usize {
             return Err(ReportError::InvalidQuery(format!(
                 "more than {OUTAGES_MAX} outages match; choose a shorter period or one project"
             )));
         }
-        Ok(OutageReport::new(outages, since, filter.until, now))
+        Ok(OutageReport::new(
+            outages,
+            &projects,
+            since,
+            filter.until,
+            now,
+        ))
+    }
+}
+
+/// Returns the ID of the project that has this ID or name. An unknown text is taken for an ID.
+fn project_id<'a>(projects: &'a ProjectNames, text: &'a str) -> Result<&'a str, ReportError> {
+    match projects.ids_of(text).as_slice() {
+        _ if projects.name(text).is_some() => Ok(text),
+        [] => Ok(text),
+        [id] => Ok(id),
+        ids => Err(ReportError::InvalidQuery(format!(
+            "several projects are or were named {}; give one of the IDs {}",
+            Name(text),
+            ids.join(", ")
+        ))),
     }
 }
 
@@ -174,18 +202,17 @@ impl OutageQuery {
 async fn refuse_unknown_names(
     journal: &Journal,
     filter: OutageFilter<'_>,
+    projects: &ProjectNames,
 ) -> Result<(), ReportError> {
     let why = if let Some(instance) = filter.instance
         && !journal.knows_instance(instance).await?
     {
         format!("unknown instance {}; give its name or UUID", Name(instance))
     } else if let Some(project) = filter.project
+        && projects.name(project).is_none()
         && !journal.knows_project(project).await?
     {
-        format!(
-            "unknown project {}; give the ID of one that has instances",
-            Name(project)
-        )
+        format!("unknown project {}; give its name or ID", Name(project))
     } else {
         return Ok(());
     };
@@ -198,10 +225,17 @@ fn given(parameter: Option<&String>) -> Option<&str> {
 }
 
 impl OutageReport {
-    fn new(outages: Vec<Outage>, since: UtcTime, until: UtcTime, now: UtcTime) -> OutageReport {
+    fn new(
+        outages: Vec<Outage>,
+        names: &ProjectNames,
+        since: UtcTime,
+        until: UtcTime,
+        now: UtcTime,
+    ) -> OutageReport {
+        let project_names = names.of(&outages);
         let outages: Vec<OutageView> = outages
             .into_iter()
-            .map(|outage| OutageView::new(outage, since, until, now))
+            .map(|outage| OutageView::new(outage, names, since, until, now))
             .collect();
         let mut by_project: BTreeMap<&str, Vec<&OutageView>> = BTreeMap::new();
         for outage in &outages {
@@ -216,6 +250,7 @@ impl OutageReport {
             until,
             total: OutageTotal::of(&outages.iter().collect::<Vec<_>>()),
             projects,
+            project_names,
             outages,
         }
     }
@@ -246,8 +281,15 @@ impl OutageTotal {
 }
 
 impl OutageView {
-    fn new(outage: Outage, since: UtcTime, until: UtcTime, now: UtcTime) -> OutageView {
+    fn new(
+        outage: Outage,
+        names: &ProjectNames,
+        since: UtcTime,
+        until: UtcTime,
+        now: UtcTime,
+    ) -> OutageView {
         OutageView {
+            project_name: names.name(&outage.project).map(str::to_owned),
             seconds: to_tenths(outage.seconds(now)),
             seconds_in_period: to_tenths(outage.seconds_between(since, until)),
             instance: outage.instance,
@@ -264,6 +306,10 @@ impl OutageView {
         }
     }
 
+    pub(crate) fn project_label(&self) -> &str {
+        self.project_name.as_ref().unwrap_or(&self.project)
+    }
+
     /// The values of [`COLUMNS`].
     fn row(&self, format: Format) -> Vec<Value> {
         let mut fields = serde_json::to_value(self).unwrap_or_default();
@@ -271,6 +317,7 @@ impl OutageView {
             _ if format == Format::Table && column.name == "started_at" => {
                 self.started_at.to_second_text().into()
             }
+            _ if format == Format::Table && column.name == "project" => self.project_label().into(),
             Some(Value::Number(number))
                 if format == Format::Table && column.name.starts_with("seconds") =>
             {

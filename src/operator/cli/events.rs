@@ -5,15 +5,18 @@ use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::Database;
 use ha_decider::journal::Journal;
 use ha_model::{ChangeRow, TimeRangeError, meters, parse_time_range};
-use ha_status::Event;
 use ha_status::i18n::Language;
+use ha_status::{Event, EventKind};
 use ha_support::clock;
 use ha_support::text::printable;
 
 use super::host_name::stored_among;
 use super::{Failure, with_database};
-use crate::event_list::{EventFilter, EventSources};
+use crate::event_list::{EventFilter, EventSources, parse_kind, retain_kind};
 use crate::fleet_status;
+
+/// The alias keeps clap from treating the value itself as optional.
+type KindFilter = Option<EventKind>;
 
 /// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
@@ -30,6 +33,10 @@ pub struct EventsArgs {
     /// Show only events about this host or reported by it
     #[arg(long)]
     host: Option<String>,
+
+    /// Show only events of this kind, such as operator_action or host_fenced
+    #[arg(long, default_value = "", hide_default_value = true, value_parser = parse_kind)]
+    kind: KindFilter,
 
     /// Output format
     #[arg(long, value_enum, default_value_t = Format::Table)]
@@ -97,9 +104,12 @@ async fn read_events(
         problems: &view.problems,
         language: Language::English,
     };
-    let events = sources.read(filter, &changes).await?;
+    let mut events = sources.read(filter, &changes).await?;
     match filter.unknown_host(&view, &events) {
         Some(host) => Err(format!("unknown host {}", printable(host)).into()),
-        None => Ok(events),
+        None => {
+            retain_kind(&mut events, args.kind);
+            Ok(events)
+        }
     }
 }

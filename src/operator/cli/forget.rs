@@ -17,6 +17,10 @@ pub struct ForgetArgs {
     #[arg(long)]
     force: bool,
 
+    /// Why the host is removed, for the journal
+    #[arg(long, value_parser = super::maintenance::reason)]
+    reason: Option<String>,
+
     /// Report what would be removed, without removing it
     #[arg(long)]
     dry_run: bool,
@@ -66,6 +70,7 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
         log(settings, || {
             tracing::warn!(host, "host removed: {summary}");
         })?;
+        super::journal_change(settings, &host, "removed the host", args.reason.as_deref()).await;
         output::print_line!("removed {shown}: {summary}")
     })
 }

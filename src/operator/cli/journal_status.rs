@@ -8,7 +8,7 @@ use ha_status::i18n::Language::English;
 use ha_support::text::sanitize;
 
 use crate::incident_summary::needs_operator_urgently;
-use crate::{guest_account, left_disabled};
+use crate::{decider_warnings, guest_account};
 
 #[derive(Default)]
 pub(super) struct JournalStatus {
@@ -111,8 +111,12 @@ impl JournalStatus {
         {
             warnings.push(guest_account::describe(account, now, English));
         }
+        warnings.extend(
+            self.leader_status()
+                .and_then(|status| decider_warnings::lost_standbys(status, English)),
+        );
         let hosts = self.left_disabled.iter();
-        warnings.extend(hosts.map(|host| left_disabled::describe(host, English)));
+        warnings.extend(hosts.map(|host| decider_warnings::left_disabled(host, English)));
         warnings
     }
 

@@ -20,7 +20,8 @@ use ha_wire::keys::{KeyRing, master_line, retired_line};
 use serde::Serialize;
 
 use super::host_name::resolve_among;
-use super::{log, with_database};
+use super::maintenance::reason;
+use super::{journal_change, log, with_database};
 
 /// Passed to `KeyRing::is_retired` in place of a host name, asks whether a number is retired for all hosts.
 const ALL_HOSTS: &str = "";
@@ -42,7 +43,11 @@ pub enum Command {
         exact: bool,
     },
     /// Add a master key from which new host keys are derived; older keys stay valid
-    Rotate,
+    Rotate {
+        /// Why; recorded in the journal with your user name
+        #[arg(long, value_parser = reason)]
+        reason: Option<String>,
+    },
     /// Stop accepting the keys with the given number
     Retire {
         /// Key number, as shown by `compute-ha key list`
@@ -60,6 +65,10 @@ pub enum Command {
         /// Retire it even if a host may still need it, as for a stolen key; that host's readings are then rejected
         #[arg(long)]
         force: bool,
+
+        /// Why; recorded in the journal with your user name
+        #[arg(long, value_parser = reason)]
+        reason: Option<String>,
     },
     /// List key numbers and when each host last used them
     List {
@@ -87,12 +96,17 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 }
                 issue_key(path, host, output.as_deref())
             }
-            Command::Rotate => add_master_key(settings, path),
+            Command::Rotate { reason } => {
+                add_master_key(settings, path)?;
+                journal_change(settings, "", "added a master key", reason.as_deref()).await;
+                Ok(())
+            }
             Command::Retire {
                 number,
                 host,
                 exact,
                 force,
+                reason,
             } => {
                 let host = match host {
                     Some(name) if !exact => Some(resolve_key_owner(settings, path, name).await?),
@@ -101,6 +115,9 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 let need = describe_need(settings, *number, host.as_deref()).await;
                 let objection = if *force { None } else { need.as_deref() };
                 retire_key(settings, path, *number, host.as_deref(), objection)?;
+                let change = format!("retired key {number}");
+                let host = host.as_deref().unwrap_or(ALL_HOSTS);
+                journal_change(settings, host, &change, reason.as_deref()).await;
                 match need {
                     Some(need) => output::print_line!(
                         "{need}; issue new keys before you reload the collectors"

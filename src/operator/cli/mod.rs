@@ -34,7 +34,10 @@ use ha_app::{
 use ha_config::pipeline::{Emitter, Publisher};
 use ha_config::{Loaded, Scope, Settings};
 use ha_db::{Database, StoreError};
+use ha_decider::journal::Journal;
+use ha_model::Name;
 use ha_model::Sample;
+use ha_support::log::Chain;
 use ha_support::text::printable;
 use ha_transport::publisher::queue::Batch;
 use ha_wire::Signing;
@@ -159,6 +162,31 @@ fn log(settings: &Settings, write_entry: impl FnOnce()) -> Result<(), DaemonErro
     let _logger_guard = logging::start_for_command(&settings.log)?;
     write_entry();
     Ok(())
+}
+
+/// Journals a change that has been made, with its author. `host` is empty if it concerns none.
+///
+/// The change stands even if this fails, as it does on a controller whose database is not set up yet.
+async fn journal_change(settings: &Settings, host: &str, change: &str, reason: Option<&str>) {
+    let by = maintenance::operator(settings);
+    let why = reason.map_or_else(String::new, |reason| format!(": {}", Name(reason)));
+    let record = async {
+        let connection = &settings.database.connection;
+        // Unlike the journal's writer, this never creates a database.
+        Database::open_read_only(connection).await?.close().await;
+        let journal = Journal::new(connection)?;
+        let result = journal
+            .record_action(host, &format!("{by} has {change}{why}"))
+            .await;
+        journal.close().await;
+        result
+    };
+    if let Err(error) = record.await {
+        let error = Chain(&error);
+        output::print_to_stderr(format_args!(
+            "warning: this change is not in the journal: {error}"
+        ));
+    }
 }
 
 /// Builds the error for an unknown host, suggesting the `nearest` names.

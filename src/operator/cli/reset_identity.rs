@@ -9,7 +9,7 @@ use ha_db::{Database, Resetting};
 use ha_support::text::{age, printable};
 
 use super::host_name::stored_name;
-use super::{Failure, log, unknown_host, with_database};
+use super::{Failure, journal_change, log, unknown_host, with_database};
 
 /// The arguments of `compute-ha reset-identity`.
 #[derive(Debug, clap::Args)]
@@ -58,6 +58,7 @@ async fn reset_host(settings: &Settings, args: &ResetArgs) -> Result<(), DaemonE
             log(settings, || {
                 tracing::warn!(host, "host identity reset: {summary}");
             })?;
+            journal_change(settings, &host, "reset the host's identity", None).await;
             output::print_line!("reset {name}: {summary}")
         }
         Resetting::NotNeeded { epoch, age_seconds } => output::print_line!(

@@ -33,7 +33,7 @@ use super::events::EventQuery;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
-use crate::event_list::EventFilter;
+use crate::event_list::{EventFilter, parse_kind, retain_kind};
 use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents`, `outages` and `coverage`.
@@ -316,7 +316,7 @@ pub(super) struct TimeRange {
     params(EventQuery),
     responses(
         (status = 200, body = Vec<Event>),
-        (status = 400, description = "Invalid time, unknown or ambiguous host name, or duplicate parameter"),
+        (status = 400, description = "Invalid time or kind, unknown or ambiguous host name, or duplicate parameter"),
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
@@ -333,10 +333,13 @@ pub(super) async fn events(
         .stored_host(&snapshot.view)
         .map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?;
     let filter = EventFilter { range: times, host };
-    let events = cache.events(Language::English, &snapshot, filter).await?;
+    let kind =
+        parse_kind(&query.kind).map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?;
+    let mut events = cache.events(Language::English, &snapshot, filter).await?;
     if let Some(host) = filter.unknown_host(&snapshot.view, &events) {
         return Err(unknown_host(host));
     }
+    retain_kind(&mut events, kind);
     json(&events)
 }
 

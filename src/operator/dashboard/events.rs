@@ -3,13 +3,14 @@
 //! Pure: no I/O and no clock.
 
 use ha_model::UtcTime;
-use ha_status::i18n::{Language, tr};
+use ha_status::i18n::{Language, code_name, tr};
 use ha_status::identity::AmbiguousHost;
-use ha_status::{Event, FleetView};
+use ha_status::{Event, EventKind, FleetView};
 use maud::{Html, html};
 use serde::Deserialize;
 
 use super::context::Context;
+use super::fleet::render_dropdown;
 use super::layout::{self, filter_field, host_link, table, timestamp, with_code, with_times};
 use super::snapshot::FleetSnapshot;
 
@@ -27,6 +28,8 @@ pub(super) struct EventQuery {
     until: String,
     /// Only list events of this host.
     host: String,
+    /// Only list events of this kind, such as `operator_action`.
+    pub(super) kind: String,
 }
 
 /// The time range and its events, or the reason why the query is invalid.
@@ -84,11 +87,14 @@ pub(super) fn page(
 }
 
 fn render_query_form(cx: Context, query: &EventQuery) -> Html {
+    let names = EventKind::ALL.map(code_name);
+    let kinds = names.iter().map(|name| (name.as_str(), name.clone()));
     html! {
         form #filter autocomplete="off" {
             (filter_field(cx, "events-since", "since", &query.since, "24h"))
             (filter_field(cx, "events-until", "until", &query.until, &cx.text("events-now")))
             (filter_field(cx, "column-host", "host", &query.host, &cx.text("page-all")))
+            (render_dropdown(cx, "events-kind", "kind", kinds, &query.kind))
             button { (cx.text("page-apply")) }
         }
     }

@@ -250,6 +250,7 @@ fn hash_decider(decider: &RunningDecider, hasher: &mut DefaultHasher) {
         status.blockers.hash(hasher);
         status.guests.hash(hasher);
         status.left_disabled.hash(hasher);
+        status.lost_standbys.hash(hasher);
         status.is_coverage_outdated.hash(hasher);
         status.hosts_in_shared_outage.hash(hasher);
     }

@@ -5,6 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider::journal::ProjectNames;
 use ha_decider_core::{Incident, InstanceState};
 use ha_model::{Place, StateRow};
 use ha_status::i18n::tr;
@@ -34,6 +35,7 @@ pub(super) fn page(
     current: &FleetView,
     host: &HostView,
     history: &History,
+    projects: &ProjectNames,
 ) -> Html {
     let host_problems: Vec<Problem> = snapshot
         .problems(cx.language)
@@ -61,7 +63,7 @@ pub(super) fn page(
         (history.render(cx, host))
         (render_gateway_table(cx, current, host))
         (render_source_table(cx, current, host))
-        (render_instance_table(cx, current, host, incident_of(failover, &host.host)))
+        (render_instance_table(cx, current, host, incident_of(failover, &host.host), projects))
         (render_readings(cx, current, &history.data.states))
     };
     layout::page_at(cx, current.now, None, &host.host, &main)
@@ -220,6 +222,7 @@ fn render_instance_table(
     current: &FleetView,
     host: &HostView,
     incident: Option<&Incident>,
+    projects: &ProjectNames,
 ) -> Html {
     let is_stale = host
         .instances
@@ -247,7 +250,7 @@ fn render_instance_table(
                     (instance_state(cx, instance, is_stale, incident))
                     (render_instance_warnings(cx, details, instance))
                 }
-                td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
+                td translate="no" title=[&instance.project] { (printable(instance.project.as_deref().map_or("–", |id| projects.label(id)))) }
                 td translate="no" { (describe_disks(details, instance)) }
                 td { code { (instance.uuid) } }
                 td { (live_duration(current.now, Some(instance.age_seconds))) }

@@ -177,7 +177,7 @@ fn render_report(cx: Context, query: &OutageQuery, report: &OutageReport) -> Htm
             " · " a href=(csv_url(cx, query)) { (cx.text("outage-csv")) }
         }
         @if report.projects.len() > 1 { (render_projects(cx, report)) }
-        @if !report.outages.is_empty() { (table(cx, &caption, &columns, &rows)) }
+        @if !report.outages.is_empty() { (table(cx, &caption, &columns, &rows)) p .faint { (cx.text("outage-boot")) } }
     }
 }
 
@@ -206,7 +206,7 @@ fn render_projects(cx: Context, report: &OutageReport) -> Html {
     let rows = html! {
         @for (project, total) in projects.iter().take(ROWS_MAX) {
             tr {
-                th scope="row" translate="no" { (printable(project)) }
+                th scope="row" translate="no" title=(printable(project)) { (printable(report.project_names.label(project))) }
                 td { (durations::exact(total.seconds)) }
                 td { (total.outages) }
                 td { (total.instances) }
@@ -247,7 +247,7 @@ fn render_row(cx: Context, outage: &OutageView) -> Html {
                 }
             }
             td { (host_link(cx, &printable(&outage.host))) }
-            td .text translate="no" { (printable(&outage.project)) }
+            td .text translate="no" title=(printable(&outage.project)) { (printable(outage.project_label())) }
         }
     }
 }

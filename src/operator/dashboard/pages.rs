@@ -16,13 +16,14 @@ use serde::Deserialize;
 use super::axis::{Span, TimeAxis};
 use super::context::Context;
 use super::events::EventQuery;
+use super::failover_cache::or_empty;
 use super::fleet::Filter;
 use super::layout::{bad_request, respond};
 use super::series::{HostData, add_seconds};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
 use super::{events, fleet, host, pipeline};
-use crate::event_list::EventFilter;
+use crate::event_list::{EventFilter, parse_kind, retain_kind};
 
 /// Maximum time, in seconds, by which the cached snapshot can lag behind a fresh query.
 const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
@@ -82,7 +83,10 @@ pub(super) async fn host(
         };
         let history = read_history(cx, &cache, &snapshot, view, current.now, span).await?;
         let failover = cache.failover.latest_or_fallback().await;
-        let page = host::page(cx, &snapshot, &failover, &current, view, &history);
+        let projects = or_empty(cache.failover.journal()?.project_names().await)?;
+        let page = host::page(
+            cx, &snapshot, &failover, &current, view, &history, &projects,
+        );
         Ok((StatusCode::OK, page))
     };
     respond(cx, page.await)
@@ -100,10 +104,13 @@ pub(super) async fn events(
         let listing = match (range, query.stored_host(&snapshot.view)) {
             (Ok(range), Ok(host)) => {
                 let filter = EventFilter { range, host };
-                let events = cache.events(cx.language, &snapshot, filter).await?;
+                let mut events = cache.events(cx.language, &snapshot, filter).await?;
                 match filter.unknown_host(&snapshot.view, &events) {
                     Some(host) => Err(tr!(cx.language, "host-not-found", host = printable(host))),
-                    None => Ok((range, events)),
+                    None => parse_kind(&query.kind).map(|kind| {
+                        retain_kind(&mut events, kind);
+                        (range, events)
+                    }),
                 }
             }
             (Err(invalid_range), _) => Err(invalid_range),

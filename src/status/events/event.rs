@@ -38,6 +38,22 @@ pub enum EventKind {
     Omitted,
 }
 
+impl EventKind {
+    /// The kinds that a filter can select.
+    pub const ALL: [EventKind; 10] = [
+        EventKind::CollectorAway,
+        EventKind::StorageLost,
+        EventKind::HostUnheard,
+        EventKind::HostFenced,
+        EventKind::GuestsDown,
+        EventKind::HypervisorSilent,
+        EventKind::GatewayLost,
+        EventKind::InstanceChanged,
+        EventKind::Notification,
+        EventKind::OperatorAction,
+    ];
+}
+
 /// A past or ongoing event.
 #[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 #[schema(as = DetailedEvent)]

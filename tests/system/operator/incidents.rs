@@ -11,6 +11,7 @@ use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
+use super::dashboard::get;
 use super::served::{Served, collector_on};
 use crate::decider::journal::cloud::Cloud;
 use crate::support::loopback::{Daemon, Loopback, reading, signed};
@@ -71,6 +72,34 @@ fn compute_ha(scratch: &Scratch, command: &str) -> Result<(), String> {
 }
 
 on_each_engine! {
+    async fn an_incidents_page_has_the_operators_actions_in_order_with_their_authors(scratch: Scratch) {
+        let cloud = Cloud::start(&scratch, Mode::Approve).await;
+        let served = Served::start(&scratch.url);
+        for command in [
+            "maintenance node-1.example --until 1h --reason cabling",
+            "maintenance node-1.example --end",
+            "maintenance node-2.example --until 1h --reason unrelated",
+            "pause --until 1h --reason switches",
+        ] {
+            compute_ha(&scratch, &format!("compute-ha {command}")).unwrap();
+        }
+        cloud.lose_storage(1);
+        run_offered_command(&scratch, &served, 1, "confirm_identity");
+        run_offered_command(&scratch, &served, 1, "approve");
+        served.wait_for("/v1/incidents/1", "/incident/phase", "fencing");
+
+        for (language, heading) in [("en", "Timeline"), ("zh", "时间线")] {
+            let header = format!("Accept-Language: {language}");
+            let (_, page) = get(&format!("{}/incidents/1", served.url), &["-H", &header]);
+            let (_, timeline) = page.split_once(heading).unwrap();
+            let places = ["cabling", "switches", "approved"].map(|part| timeline.find(part).unwrap());
+            assert!(places.is_sorted() && !timeline.contains("unrelated"), "{timeline}");
+            assert!(timeline.matches("root@").count() >= 5, "{timeline}");
+        }
+        served.shows("/events?kind=operator_action", &["cabling", "unrelated", "switches"]);
+        assert!(!served.shows("/events?kind=host_fenced", &["No events"]).contains("cabling"));
+    }
+
     async fn commands_offered_on_the_page_resolve_incidents(scratch: Scratch) {
         let mut scratch = scratch;
         let mut cloud = Cloud::start(&scratch, Mode::Approve).await;

@@ -4,14 +4,17 @@
 //! A drill really cuts the host's power and evacuates its instances. The order is therefore sent twice: first as a dry
 //! run, in which the leader only checks the preconditions, and then for real once the operator has confirmed.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use ha_app::format::{self, Format};
 use ha_app::signals::ShutdownSignals;
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_config::Settings;
-use ha_decider::journal::Journal;
-use ha_decider_core::{DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response};
+use ha_decider::journal::{Entry, Journal};
+use ha_decider_core::{
+    DrillOrder, DrillReport, Ending, EventKind, Incident, InstanceState, Order, Response,
+};
 use ha_model::Name;
 use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
@@ -71,16 +74,23 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
     })
 }
 
+/// Repeats each distinct failure of an action, which a real failover might not get past.
+fn warnings(timeline: &[Entry]) -> String {
+    let failures = timeline
+        .iter()
+        .filter(|entry| entry.kind == EventKind::ActionFailed.as_str());
+    let lines = failures.map(|entry| format!("Warning: {}\n", sanitize(&entry.message)));
+    lines.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
 /// Prints the final result. A problem becomes the command's error.
 fn print_outcome(outcome: &Outcome, what: &str, format: Format) -> Result<(), DaemonError> {
     let problem = outcome.problem();
-    let closing_line = if problem.is_some() {
-        ""
-    } else if outcome.progress.is_some() {
-        "\nThe drill passed.\n"
-    } else {
+    let closing_line = match &outcome.progress {
+        _ if problem.is_some() => String::new(),
+        Some(progress) => format!("\nThe drill passed.\n{}", warnings(&progress.timeline)),
         // Only a dry run succeeds without starting the drill.
-        "\nAll checks passed. Nothing was changed.\n"
+        None => "\nAll checks passed. Nothing was changed.\n".to_owned(),
     };
     format::print_result(format, &outcome.to_json(), |options| {
         let Some(progress) = outcome
@@ -88,10 +98,15 @@ fn print_outcome(outcome: &Outcome, what: &str, format: Format) -> Result<(), Da
             .as_ref()
             .filter(|progress| !progress.outages.is_empty())
         else {
-            return closing_line.to_owned();
+            return closing_line;
         };
         let mut page = Page::new(options.width);
-        incident::render_instances(&mut page, &progress.incident, &progress.outages);
+        incident::render_instances(
+            &mut page,
+            &progress.incident,
+            &progress.outages,
+            &progress.projects,
+        );
         format!("\n{}{closing_line}", page.finish())
     })?;
     match problem {

@@ -6,6 +6,7 @@ use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
 use ha_decider::journal::Journal;
+use ha_decider::journal::ProjectNames;
 use ha_decider_core::{Assessment, GateReport, Grace, HostReport, Mode, Order, Response};
 use ha_model::{Direction, UtcTime, parse_time};
 use ha_support::text::{age, printable, sanitize};
@@ -216,7 +217,7 @@ impl Explanation {
         render_assessment(&mut page, &report.assessment);
         if let Some(open) = &report.incident {
             incident::render_summary(&mut page, open, &[], self.now);
-            incident::render_instances(&mut page, open, &[]);
+            incident::render_instances(&mut page, open, &[], &ProjectNames::default());
         }
         page.finish()
     }

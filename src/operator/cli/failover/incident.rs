@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider::journal::ProjectNames;
 use ha_decider_core::outages::{Outage, OutageState};
 use ha_decider_core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase, Verdict};
 use ha_model::Name;
@@ -264,7 +265,7 @@ fn outages_text(incident: &Incident, outages: &[Outage]) -> Option<String> {
     let mut parts = Vec::new();
     if let Some(longest) = downtimes.iter().copied().reduce(f64::max) {
         parts.push(format!(
-            "{} down for up to {}",
+            "{} down for up to {}, not counting the boot",
             counted(downtimes.len(), "guest"),
             crate::durations::exact(longest)
         ));
@@ -276,7 +277,12 @@ fn outages_text(incident: &Incident, outages: &[Outage]) -> Option<String> {
 }
 
 /// Adds every instance that the host had, grouped by state.
-pub(super) fn render_instances(page: &mut Page, incident: &Incident, outages: &[Outage]) {
+pub(super) fn render_instances(
+    page: &mut Page,
+    incident: &Incident,
+    outages: &[Outage],
+    projects: &ProjectNames,
+) {
     const INDENT: usize = 15;
     let mut accounts = account_for(incident, outages);
     if accounts.is_empty() {
@@ -291,6 +297,9 @@ pub(super) fn render_instances(page: &mut Page, incident: &Incident, outages: &[
     });
     for account in accounts {
         let mut text = format!("{} {}", printable(account.id), Name(account.name));
+        if let Some(project) = account.project() {
+            text += &format!(" (project {})", Name(projects.label(project)));
+        }
         let evacuation = account.evacuation;
         if let Some(destination) = evacuation.and_then(|instance| instance.destination.as_ref()) {
             text += &format!(" -> {}", printable(destination));
@@ -329,7 +338,7 @@ mod tests {
             let mut incident = Incident::default();
             let mut page = Page::new(100);
             incident.instances.insert("vm1".to_owned(), instance);
-            render_instances(&mut page, &incident, &[]);
+            render_instances(&mut page, &incident, &[], &ProjectNames::default());
             assert_eq!(page.finish().contains("will be retried"), awaits_retry);
         }
     }

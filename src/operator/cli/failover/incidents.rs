@@ -3,16 +3,20 @@
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError};
 use ha_config::Settings;
-use ha_decider::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
+use ha_decider::journal::{
+    DeciderStatus, Entry, IncidentFilter, Journal, ProjectNames, RunningDecider,
+};
 use ha_decider_core::outages::Outage;
 use ha_decider_core::{Incident, Pause};
 use ha_model::{Direction, UtcTime, parse_time};
+use ha_status::i18n::Language;
 use ha_support::text::printable;
 use serde_json::{Value, json};
 
 use super::incident_name::IncidentName;
 use super::page::{Page, format_utc};
-use super::{Failure, incident, pause, resolve_host, run_with_journal, validate_time};
+use super::{Failure, incident, markdown, pause, resolve_host, run_with_journal, validate_time};
+use crate::incident_story;
 
 /// Maximum number of closed incidents listed. The output notes when older ones are omitted.
 const CLOSED_MAX: u16 = 1000;
@@ -35,8 +39,27 @@ pub struct IncidentsArgs {
     host: Option<String>,
 
     /// Output format
-    #[arg(long, value_enum, default_value_t = Format::Table)]
-    format: Format,
+    #[arg(long, value_enum, default_value_t = IncidentFormat::Table, requires_if("markdown", "incident"))]
+    format: IncidentFormat,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum IncidentFormat {
+    /// Human-readable text.
+    Table,
+    /// One JSON document.
+    Json,
+    /// One incident, for a post-mortem.
+    Markdown,
+}
+
+impl From<IncidentFormat> for Format {
+    fn from(format: IncidentFormat) -> Format {
+        match format {
+            IncidentFormat::Json => Format::Json,
+            IncidentFormat::Table | IncidentFormat::Markdown => Format::Table,
+        }
+    }
 }
 
 /// The output of `compute-ha incidents` without an ID.
@@ -58,7 +81,9 @@ struct Details {
     now: UtcTime,
     incident: Incident,
     outages: Vec<Outage>,
+    projects: ProjectNames,
     timeline: Vec<Entry>,
+    context: Vec<Entry>,
 }
 
 /// Runs `compute-ha incidents`.
@@ -72,7 +97,7 @@ pub fn incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), Daemon
 fn list_incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), DaemonError> {
     let read = async |_: &Settings, journal: &Journal| List::read(journal, args).await;
     run_with_journal(config, "listing incidents", read, |_, list| {
-        format::print_result(args.format, &list.to_json(), |options| {
+        format::print_result(args.format.into(), &list.to_json(), |options| {
             list.render(options.width)
         })
     })
@@ -81,15 +106,25 @@ fn list_incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), Daemo
 fn show_incident(
     config: &ConfigArgs,
     name: &IncidentName,
-    format: Format,
+    format: IncidentFormat,
 ) -> Result<(), DaemonError> {
     let what = format!("reading {name}");
     let read = async |_: &Settings, journal: &Journal| {
         Details::read(journal, name.latest(journal).await?).await
     };
     run_with_journal(config, &what, read, |_, details| {
-        format::print_result(format, &details.to_json(), |options| {
-            details.render(options.width)
+        format::print_result(format.into(), &details.to_json(), |options| {
+            let story = incident_story::merge(&details.timeline, &details.context);
+            if format == IncidentFormat::Markdown {
+                markdown::render(
+                    &details.incident,
+                    &details.outages,
+                    &details.projects,
+                    &story,
+                )
+            } else {
+                details.render(&story, options.width)
+            }
         })
     })
 }
@@ -223,12 +258,23 @@ fn status_text(status: &DeciderStatus) -> String {
 
 impl Details {
     async fn read(journal: &Journal, id: u64) -> Result<Details, Failure> {
-        let incident = journal.incident(id).await?;
+        let incident = journal.incident(id).await?.ok_or("no such incident")?;
+        let outages = journal.outages_of_incidents(&[id]).await?;
+        let now = journal.now().await?;
         Ok(Details {
-            incident: incident.ok_or("no such incident")?,
-            outages: journal.outages_of_incidents(&[id]).await?,
+            projects: journal.project_names().await?,
             timeline: journal.timeline(id).await?,
-            now: journal.now().await?,
+            context: incident_story::read_context(
+                journal,
+                &incident,
+                &outages,
+                now,
+                Language::English,
+            )
+            .await?,
+            incident,
+            outages,
+            now,
         })
     }
 
@@ -237,20 +283,22 @@ impl Details {
             "now": Value::from(self.now),
             "incident": incident::to_json(&self.incident, &self.outages),
             "timeline": self.timeline,
+            "context": self.context,
+            "project_names": self.projects.of(&self.outages),
         })
     }
 
-    fn render(&self, width: usize) -> String {
+    fn render(&self, story: &[&Entry], width: usize) -> String {
         let mut page = Page::new(width);
         incident::render_summary(&mut page, &self.incident, &self.outages, self.now);
-        incident::render_instances(&mut page, &self.incident, &self.outages);
-        render_timeline(&mut page, &self.timeline);
+        incident::render_instances(&mut page, &self.incident, &self.outages, &self.projects);
+        render_timeline(&mut page, story);
         page.finish()
     }
 }
 
 /// Adds each entry with its time of day, below a heading for its date.
-fn render_timeline(page: &mut Page, timeline: &[Entry]) {
+fn render_timeline(page: &mut Page, timeline: &[&Entry]) {
     let mut date_of_heading = String::new();
     for entry in timeline {
         // For example, `2026-03-01 02:00:00`.

@@ -11,6 +11,7 @@ mod incident;
 mod incident_name;
 mod incidents;
 mod leader;
+mod markdown;
 mod orders;
 mod outages;
 mod page;

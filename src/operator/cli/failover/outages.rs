@@ -6,6 +6,7 @@ use ha_app::{ConfigArgs, DaemonError, format, output};
 use ha_config::Settings;
 use ha_decider::journal::Journal;
 use ha_model::Name;
+use ha_status::i18n::Language;
 use ha_status::query::Format;
 use ha_support::text::counted;
 
@@ -56,7 +57,7 @@ fn render(report: &OutageReport, width: usize) -> String {
         let project = if project.is_empty() {
             "unknown"
         } else {
-            project
+            report.project_names.label(project)
         };
         page.field(
             "  Project",
@@ -73,6 +74,7 @@ fn render(report: &OutageReport, width: usize) -> String {
             &format!("{}: {}", Name(&outage.name), outage.remaining),
         );
     }
+    page.line(&Language::English.text("outage-boot"));
     format!("{}\n{}", report.render(Format::Table, true), page.finish())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_app::signals::ShutdownSignals;
 use ha_app::{format, output};
-use ha_decider::journal::{Entry, Journal, JournalError};
+use ha_decider::journal::{Entry, Journal, JournalError, ProjectNames};
 use ha_decider_core::outages::Outage;
 use ha_decider_core::{Incident, Order, Phase, Response};
 use ha_support::clock;
@@ -64,6 +64,7 @@ pub(super) struct Progress {
     pub(super) incident: Incident,
     pub(super) timeline: Vec<Entry>,
     pub(super) outages: Vec<Outage>,
+    pub(super) projects: ProjectNames,
 }
 
 /// Sends a drill or drain order, and returns the leader's final response. The leader first checks the preconditions,
@@ -180,10 +181,12 @@ async fn read_progress(journal: &Journal, id: u64) -> Result<Option<Progress>, J
     let incident = journal.incident(id).await?;
     let timeline = journal.timeline(id).await?;
     let outages = journal.outages_of_incidents(&[id]).await?;
+    let projects = journal.project_names().await?;
     Ok(incident.map(|incident| Progress {
         incident,
         timeline,
         outages,
+        projects,
     }))
 }
 

@@ -164,6 +164,9 @@ struct IncidentDetails<'a> {
     instances_omitted: usize,
     /// The journal's entries, oldest first.
     timeline: Vec<TimelineEntry<'a>>,
+    /// What else bears on the incident, oldest first: its first evidence (the kind `beginning`), the operators' other
+    /// actions, and each guest's return (`guest_returned`).
+    context: Vec<TimelineEntry<'a>>,
 }
 
 /// The decider's reasons for fencing or not fencing the host.
@@ -302,6 +305,7 @@ pub(in crate::dashboard) async fn incident(
         instances: &details.instances,
         instances_omitted: details.instances_omitted,
         timeline: details.timeline.iter().map(entry_view).collect(),
+        context: details.context.iter().map(entry_view).collect(),
     })
 }
 

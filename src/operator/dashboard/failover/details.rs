@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_decider::journal::{Entry, IncidentFilter, Journal};
+use ha_decider_core::outages::Outage;
 use ha_decider_core::{Assessment, EventKind, Incident, Phase, Preview, Prospect};
 use ha_model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
 use ha_status::i18n::Language;
@@ -18,6 +19,7 @@ use crate::dashboard::failover_cache::{Failover, or_empty};
 use crate::dashboard::layout::natural_key;
 use crate::dashboard::snapshot::SnapshotCache;
 use crate::incident_instances::{InstanceAccount, account_for};
+use crate::incident_story;
 
 /// Maximum number of closed incidents in a list. The newest are kept.
 const CLOSED_MAX: u16 = 200;
@@ -80,6 +82,8 @@ pub(super) struct Details {
     /// The number of instances that the leader left out of its preview, as it does during a mass outage.
     pub(super) instances_omitted: usize,
     pub(super) timeline: Vec<Entry>,
+    /// What bears on the incident besides its own entries.
+    pub(super) context: Vec<Entry>,
 }
 
 /// An instance of the failed host.
@@ -100,7 +104,9 @@ pub(super) struct AffectedInstance {
     /// The name of the destination host in Nova.
     pub(super) destination: Option<String>,
     /// The project's ID, if the guest had an outage.
-    project: Option<String>,
+    pub(super) project: Option<String>,
+    /// Its name, if that is known.
+    pub(super) project_name: Option<String>,
     /// What became of the guest: the state of its outage (`down`, `ran_again`, `stopped` or `deleted`) or, in a closed
     /// incident, `kept_running`, `not_running`, `moved` or `gone`. Null while that is not known.
     pub(super) outcome: Option<&'static str>,
@@ -189,7 +195,18 @@ impl Details {
             Some(preview) => Some((preview.at, preview.assessment.clone())),
             None => read_recorded_assessment(journal, &incident.host, &timeline).await?,
         };
-        let mut instances = read_affected_instances(cache, language, &incident, preview).await?;
+        let outages = or_empty(journal.outages_of_incidents(&[id]).await)?;
+        let context = or_empty(
+            incident_story::read_context(journal, &incident, &outages, failover.now, language)
+                .await,
+        )?;
+        let mut instances =
+            read_affected_instances(cache, language, &incident, &outages, preview).await?;
+        let projects = or_empty(journal.project_names().await)?;
+        for instance in &mut instances {
+            let name = instance.project.as_ref().and_then(|id| projects.name(id));
+            instance.project_name = name.map(str::to_owned);
+        }
         instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
         let instances_omitted = live.map_or(0, |live| live.omitted);
         Ok(Some(Details {
@@ -199,6 +216,7 @@ impl Details {
             instances,
             instances_omitted,
             timeline,
+            context,
         }))
     }
 }
@@ -272,6 +290,7 @@ async fn read_affected_instances(
     cache: &SnapshotCache,
     language: Language,
     incident: &Incident,
+    outages: &[Outage],
     preview: Option<&Preview>,
 ) -> Result<Vec<AffectedInstance>, Arc<str>> {
     let is_before_evacuation = matches!(
@@ -280,9 +299,7 @@ async fn read_affected_instances(
     );
     let may_evacuate = is_before_evacuation && !incident.is_alarm();
     let awaits_plan = may_evacuate && incident.instances.is_empty() && incident.closed.is_none();
-    let journal = cache.failover.journal()?;
-    let outages = or_empty(journal.outages_of_incidents(&[incident.id]).await)?;
-    let accounts = account_for(incident, &outages);
+    let accounts = account_for(incident, outages);
     let accounts = accounts
         .iter()
         .map(|account| accounted_instance(language, account));
@@ -342,6 +359,7 @@ fn accounted_instance(language: Language, account: &InstanceAccount<'_>) -> Affe
         since: evacuation.map(|instance| instance.since),
         destination: evacuation.and_then(|instance| instance.destination.clone()),
         project: account.project().map(str::to_owned),
+        project_name: None,
         outcome: account.outcome(),
         outcome_words: account.describe_outcome(language),
         downtime_seconds: account.downtime_seconds(),
@@ -369,6 +387,7 @@ fn unplanned_instance(id: &str, name: &str, state: &'static str) -> AffectedInst
         since: None,
         destination: None,
         project: None,
+        project_name: None,
         outcome: None,
         outcome_words: String::new(),
         downtime_seconds: None,

@@ -24,6 +24,7 @@ use crate::dashboard::failover_cache::Failover;
 use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp, with_code};
 use crate::dashboard::outages::instance_link;
 use crate::incident_instances::STAYED;
+use crate::incident_story;
 
 /// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;
@@ -295,7 +296,7 @@ fn render_instance_table(cx: Context, details: &Details) -> Html {
         "column-detail",
         "column-state-after",
     ];
-    html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } } }
+    html! { @if count > 0 { div #instances { (table(cx, &caption, &columns, &rows)) } p .faint { (cx.text("outage-boot")) } } }
 }
 
 fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInstance) -> Html {
@@ -303,6 +304,9 @@ fn render_instance_row(cx: Context, incident: &Incident, instance: &AffectedInst
         tr {
             th scope="row" translate="no" title=(printable(&instance.id)) {
                 (instance_link(cx, &instance.id, &instance.name)) " " code .faint { (printable(abbreviate_uuid(&instance.id))) }
+                @if let Some(project) = instance.project_name.as_ref().or(instance.project.as_ref()) {
+                    br; span .faint { (printable(project)) }
+                }
             }
             td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
             td .text {
@@ -379,17 +383,11 @@ fn render_gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assess
 /// Renders the journal's entries. A very long timeline is shown without its middle.
 fn render_timeline(cx: Context, details: &Details) -> Html {
     let incident = &details.incident;
-    let entries = &details.timeline;
+    let entries = incident_story::merge(&details.timeline, &details.context);
     // Keep up to `ENTRIES_MAX` entries from the start and as many from the end, and omit those in between.
     let (first, rest) = entries.split_at(entries.len().min(ENTRIES_MAX));
     let (omitted, last) = rest.split_at(rest.len().saturating_sub(ENTRIES_MAX));
-    let start_key = match origin_of(incident) {
-        Origin::Failure => "incident-first-evidence",
-        Origin::Drill => "incident-drill-ordered",
-        Origin::Drain => "incident-opened",
-    };
     let rows = html! {
-        (render_timeline_row(incident, incident.began_at(), "major", &cx.text(start_key)))
         @for entry in first { (render_entry(incident, entry)) }
         @if !omitted.is_empty() {
             tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } }
@@ -401,16 +399,12 @@ fn render_timeline(cx: Context, details: &Details) -> Html {
 }
 
 fn render_entry(incident: &Incident, entry: &Entry) -> Html {
-    let message = entry_message(incident, entry);
-    render_timeline_row(incident, entry.at, entry_class(entry), &message)
-}
-
-fn render_timeline_row(incident: &Incident, at: UtcTime, class: &str, text: &str) -> Html {
+    let is_earlier = entry.at < incident.began_at();
     html! {
-        tr .(class) {
-            th scope="row" { (time_of_day(at)) }
-            td .faint { (elapsed(incident, at)) }
-            td .text { (with_code(text)) }
+        tr .(entry_class(entry)) {
+            th scope="row" { @if is_earlier { (timestamp(entry.at)) } @else { (time_of_day(entry.at)) } }
+            td .faint { @if !is_earlier { (elapsed(incident, entry.at)) } }
+            td .text { (with_code(&entry_message(incident, entry))) }
         }
     }
 }
@@ -423,7 +417,9 @@ fn entry_class(entry: &Entry) -> &'static str {
     let is_any_of = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
     if is_any_of(&[ActionFailed, Duplicate, NeedsOperator]) {
         PROBLEM_CLASS
-    } else if is_any_of(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
+    } else if is_any_of(&[Opened, Phase, WouldFence, WouldDrain, Closed])
+        || entry.kind == incident_story::BEGINNING
+    {
         "major"
     } else {
         "minor"

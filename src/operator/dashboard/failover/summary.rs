@@ -20,7 +20,7 @@ use crate::dashboard::context::Context;
 use crate::dashboard::failover_cache::{Failover, FailoverResult};
 use crate::dashboard::layout::{self, countdown, iso, with_code, with_times};
 use crate::dashboard::reason_text;
-use crate::{durations, guest_account, incident_summary, left_disabled};
+use crate::{decider_warnings, durations, guest_account, incident_summary};
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
@@ -73,7 +73,7 @@ fn render_left_disabled(cx: Context, failover: &Failover, host: Option<&str>) ->
     let hosts = hosts.flat_map(|status| &status.left_disabled);
     html! {
         @for disabled in hosts.filter(|disabled| host.is_none_or(|host| disabled.host == host)) {
-            ul .failovers { li .card.busy { (with_code(&left_disabled::describe(disabled, cx.language))) } }
+            ul .failovers { li .card.busy { (with_code(&decider_warnings::left_disabled(disabled, cx.language))) } }
         }
     }
 }
@@ -86,6 +86,7 @@ pub(in crate::dashboard) fn has_warnings(failover: &FailoverResult) -> bool {
     failover.leader_status().is_some_and(|status| {
         let audit = status.guests.as_ref();
         !status.left_disabled.is_empty()
+            || !status.lost_standbys.is_empty()
             || audit.is_some_and(|account| guest_account::is_stale(account, failover.now))
     })
 }
@@ -163,6 +164,7 @@ pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> 
             @if let Some(account) = &status.guests {
                 p .decider { (with_times(&guest_account::describe(account, failover.now, cx.language))) }
             }
+            @if let Some(warning) = decider_warnings::lost_standbys(status, cx.language) { p .decider.silent { (warning) } }
             (render_blockers(cx, status))
             @let count = status.hosts_in_shared_outage;
             @if count > 0 {

@@ -4,11 +4,11 @@ use ha_support::clock;
 use serde_json::{Value, json};
 
 use super::server::Server;
-use super::{append, both_channels, compute_ha, incidents, start, store_incident, text};
+use super::{append, both_channels, compute_ha, incidents, literal, start, store_incident, text};
 use crate::support::loopback::Loopback;
 use crate::support::namespace_fleet::NamespaceFleet;
-use crate::support::run;
 use crate::support::store::Scratch;
+use crate::support::{run, run_unchecked, wait_until};
 
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {
@@ -38,7 +38,8 @@ async fn observe_mode_notifies_when_a_fence_is_due_and_when_the_incident_closes(
 
     cloud.power_off("node-2");
     let mail = &smtp.accepted(1)[0];
-    let subject = "[compute-ha] Incident 1: node-2 has failed (observe mode)";
+    let subject =
+        "[compute-ha] Action needed, not urgent. Incident 1: node-2 has failed (observe mode)";
     assert_eq!(mail["headers"]["Subject"], subject);
     assert_eq!(mail["headers"]["From"], "compute-ha@ctl-1");
     assert_eq!(mail["headers"]["To"], "ops@example.org");
@@ -108,9 +109,12 @@ async fn notifications_include_remedy_commands_and_omit_short_observed_outages()
     let summary = ["/id", "/incident", "/kind", "/mode", "/remedy/command"];
     assert_eq!(fields(body, &summary), expected);
     let mail = &smtp.accepted(1)[0];
-    let subject = "[compute-ha] 5 incidents: 2 for an operator, 2 opened, 1 evacuated, 2 closed";
+    let subject =
+        "[compute-ha] ACT NOW. 5 incidents: 2 for an operator, 2 opened, 1 evacuated, 2 closed";
     assert_eq!(mail["headers"]["Subject"], subject);
-    assert_eq!(incidents(mail), [2, 3, 3, 2, 4, 5, 5, 6]);
+    let paragraphs = text(mail).split("\n\nIncident ").skip(1);
+    let order = String::from_iter(paragraphs.map(|paragraph| &paragraph[..1]));
+    assert_eq!(order, "23345256");
     let advice = [
         "Incident 2: b needs an operator (approve mode)",
         "Incident 2: b is in a drill (approve mode)",
@@ -126,6 +130,95 @@ async fn notifications_include_remedy_commands_and_omit_short_observed_outages()
     let keys = |it: &Value| Vec::from_iter(it.as_object().unwrap().keys().cloned());
     assert_eq!(keys(&example["events"][0]), keys(&body["events"][0]));
     assert!(keys(&example).iter().all(|key| body.get(key).is_some()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_channel_for_critical_events_gets_only_the_escalations() {
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let lines = both_channels(&site)
+        + "webhook_min_severity = critical\ncloud_name = prod\ndashboard_url = https://ha.example.org/";
+    let _decider = start(&site, &scratch, &lines).await;
+    for (id, verdict) in [(1, "drain"), (2, "drill"), (3, "failed_dead")] {
+        store_incident(&scratch, id, "east", "evacuating", &[]).await;
+        let update = format!(
+            "UPDATE ha_incident SET record = replace(record, 'failed_dead', '{verdict}') WHERE id = {id}"
+        );
+        scratch.run(&update).await;
+    }
+    store_incident(&scratch, 4, "east", "fencing", &["fence_failed"]).await;
+    let entries = [
+        (1, "a", "opened", "drain: ordered"),
+        (1, "a", "phase", "drained: 2 of 2 instances moved"),
+        (2, "b", "opened", "drill: ordered"),
+        (2, "b", "phase", "evacuated: 1 of 1 instances recovered"),
+        (0, "", "blocked", "paused: by ann"),
+        (3, "c", "opened", "failed_dead: silent"),
+        (3, "c", "phase", "evacuated: 2 of 2 instances recovered"),
+        (3, "c", "closed", "recovered: back in service"),
+        (4, "d", "needs_operator", "fence_failed: no answer"),
+    ];
+    append(&scratch, &entries).await;
+
+    let body = &http.accepted(1)[0];
+    let expected = json!([[4, "critical", "now", "https://ha.example.org/incidents/4"]]);
+    let summary = ["/incident", "/severity", "/action", "/url"];
+    assert_eq!(fields(body, &summary), expected);
+    assert_contains(text(body), &["[compute-ha] ACT NOW.", "Cloud prod"]);
+    // The other channel gets the rest too, except the return of a host whose evacuation it has reported.
+    let mail = &smtp.accepted(1)[0];
+    assert_eq!(text(mail).matches("Cloud prod").count(), 8, "{mail}");
+    assert!(!text(mail).contains("back in service"), "{mail}");
+    wait_until("the deliveries to be in the timeline", || {
+        let output = run_unchecked(&mut compute_ha(&site, "incidents 4"));
+        let timeline = String::from_utf8_lossy(&output.stdout).into_owned();
+        let deliveries = timeline.matches("delivered to").count();
+        (deliveries == 2).then_some(()).ok_or(timeline)
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_tenants_chose_stay_text_in_every_format() {
+    let (site, scratch) = (Loopback::new(), Scratch::sqlite());
+    let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
+    let _decider = start(&site, &scratch, &both_channels(&site)).await;
+    store_incident(&scratch, 1, "east", "evacuated", &[]).await;
+    let name = "=1|<b>@all\n![a](http://b)";
+    let names = literal(&json!({"p1": name}).to_string());
+    let now = clock::utc().unix_micros();
+    for insert in [
+        format!("INSERT INTO ha_decider_data VALUES ('projects', 'names', {now}, {names})"),
+        format!(
+            "INSERT INTO ha_outage VALUES \
+             (1, 'vm1', {}, 'p1', 'h', 'host_failed', {now} - 9000000, 'ran_again', {now}, 'g', 1, '')",
+            literal(name)
+        ),
+    ] {
+        scratch.run(&insert).await;
+    }
+    append(&scratch, &[(1, "h", "phase", "evacuated: 1 of 1")]).await;
+
+    let body = &http.accepted(1)[0];
+    assert_eq!(body["events"][0]["outages"][0]["project_name"], name);
+    assert_eq!(text(body).matches("&lt;b&gt;\u{ff20}all").count(), 2);
+    assert!(!text(body).contains(['<', '@']) && !text(body).contains("]("));
+    let mail = &smtp.accepted(1)[0];
+    let lines = text(mail).lines().filter(|line| line.contains("![a]"));
+    assert!(
+        lines.map(|line| line.matches("=1|").count()).eq([2]),
+        "{mail}"
+    );
+
+    let print = |arguments| {
+        let output = run_unchecked(&mut compute_ha(&site, arguments));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let markdown = print("incidents 1 --format markdown");
+    let cell = "| =1\\|\\<b\\>\\@all\u{fffd}\\!\\[a\\](http\\://b) |";
+    assert_eq!(markdown.matches(cell).count(), 2, "{markdown}");
+    assert!(!markdown.contains("<b>"), "{markdown}");
+    let csv = print("outages --format csv");
+    assert_eq!(csv.matches("'=1|").count(), 2, "{csv}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,11 +247,14 @@ async fn names_are_escaped_in_headers_bodies_and_chat() {
         let mail = &smtp.accepted(index + 1)[index];
         let headline = format!("Incident 7: {shown} needs an operator (observe mode)");
         let headers = mail["headers"].as_object().unwrap();
-        assert_eq!(headers["Subject"], format!("[compute-ha] {headline}"));
+        assert_eq!(
+            headers["Subject"],
+            format!("[compute-ha] ACT NOW. {headline}")
+        );
         assert_eq!((headers.len(), &mail["is_ascii"]), (9, &json!(true)));
         let lines = Vec::from_iter(text(mail).trim_end().lines());
-        assert_eq!((lines.len(), lines[0]), (6, &*headline), "{lines:?}");
-        assert!(lines[2].len() < 2010 && lines[2].contains(&message[..20]));
+        assert_eq!((lines.len(), lines[2]), (8, &*headline), "{lines:?}");
+        assert!(lines[4].len() < 2010 && lines[4].contains(&message[..20]));
 
         let body = &http.accepted(index + 1)[index];
         let exact = json!([[host, message]]);
@@ -183,7 +279,7 @@ async fn mass_outage_notifications_are_sent_in_batches() {
     .await;
 
     let mails = smtp.accepted(2);
-    let subject = "[compute-ha] 500 incidents: 500 opened";
+    let subject = "[compute-ha] Action needed, not urgent. 500 incidents: 500 opened";
     assert_eq!(mails[0]["headers"]["Subject"], subject);
     let reported = Vec::from_iter(mails.iter().flat_map(incidents));
     assert_eq!((mails.len(), reported), (2, Vec::from_iter(1..=1000)));
