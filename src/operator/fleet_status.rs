@@ -58,7 +58,8 @@ fn depends_on_other_hosts(problem: &Problem) -> bool {
 
 /// Returns the fleet with all its instances.
 pub(crate) async fn read_with_instances(database: &Database) -> Result<FleetView, StoreError> {
-    let sharing = Vec::from_iter(database.hosts_sharing_instances().await?);
+    let sharing = database.hosts_sharing_instances().await?;
+    let sharing: Vec<_> = sharing.into_iter().collect();
     let contested = Contested::in_fleet(&database.fleet_of(&sharing).await?);
     let names = database.known_names().await?;
     let agents: Vec<String> = names.hosts().into_iter().map(str::to_owned).collect();

@@ -60,7 +60,8 @@ impl Arrangement {
             message,
             basis: None,
         });
-        journal.add_entries(token, &Vec::from_iter(events)).await?;
+        let events: Vec<Event> = events.collect();
+        journal.add_entries(token, &events).await?;
         journal
             .publish(token, KIND, &[(NAME.to_owned(), &next)], &[])
             .await?;

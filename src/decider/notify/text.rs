@@ -26,6 +26,9 @@ const PROJECTS_MAX: usize = 5;
 /// How many guests of each project it names.
 const GUESTS_MAX: usize = 4;
 
+/// Maximum length of that list, in characters, so that long names cannot push the command out of a chat message.
+const GUESTS_CHARS_MAX: usize = 400;
+
 impl Notification {
     pub(super) fn subject(&self) -> String {
         let rank = |event: &&Event| {
@@ -192,8 +195,11 @@ impl Event {
                 format!("{project}: {}", first_of(&guests, GUESTS_MAX, ", "))
             })
             .collect();
-        (!projects.is_empty())
-            .then(|| format!("Guests of {}", first_of(&projects, PROJECTS_MAX, "; ")))
+        if projects.is_empty() {
+            return None;
+        }
+        let list = first_of(&projects, PROJECTS_MAX, "; ");
+        Some(format!("Guests of {}", one_line(&list, GUESTS_CHARS_MAX)))
     }
 
     /// The line that sums up the guests' outages; None if there is none.

@@ -320,7 +320,8 @@ async fn a_notification_of_thousands_of_outages_fits_a_proxys_limit_and_has_thei
         text(body),
         &[
             "Outages of guests: 1000, the longest 80 s",
-            "compute-ha incidents 4",
+            "Details: compute-ha incidents 1",
         ],
     );
+    assert!(text(body).len() < 3600, "{}", text(body));
 }

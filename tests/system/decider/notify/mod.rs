@@ -85,8 +85,8 @@ fn literal(text: &str) -> String {
     format!("CAST(X'{hex}' AS CHAR)")
 }
 
-/// Appends journal entries, given as (incident, host, kind, message). It uses one statement, as the leader does for a
-/// step.
+/// Appends journal entries, given as (incident, host, kind, message). The incident 0 stands for none. It uses one
+/// statement, as the leader does for a step.
 async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
     let last = scratch.query_lines("SELECT coalesce(max(id), 0) FROM ha_journal");
     let first = last.await[0].parse::<u64>().unwrap() + 1;
@@ -94,7 +94,7 @@ async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
     let rows = (first..).zip(entries).map(|(id, entry)| {
         let (incident, host, kind, message) = entry;
         let (host, message) = (literal(host), literal(message));
-        format!("({id}, {now}, 1, {host}, {incident}, '{kind}', {message})")
+        format!("({id}, {now}, 1, {host}, nullif({incident}, 0), '{kind}', {message})")
     });
     let columns = "id, recorded_at, token, host, incident, kind, message";
     let rows = Vec::from_iter(rows).join(", ");
