@@ -111,7 +111,7 @@ on_each_engine! {
         served.wait_for("/v1/incidents/1", "/assessment/gates/2/is_open", true);
         let held = served.wait_for("/v1/incidents/1", "/instances/0/state", "evacuable");
         assert_eq!(held["assessment"]["is_live"], true);
-        let card = ["href=\"../incidents/1\"", "Incident 1 on node-1.example: storage lost", "Closed gates: Operator"];
+        let card = ["href=\"../incidents/1\"", "Incident 1 on node-1.example: storage lost", "as soon as they open: Operator"];
         served.shows("/hosts/node-1", &card);
         served.shows("/", &card[1..]);
         assert!(!served.shows("/hosts/node-2", &["node-2"]).contains("Incident 1"));
