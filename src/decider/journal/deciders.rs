@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 
 use ha_db::error::StoreError;
+use ha_db::schema::view;
 use ha_db::session::{FromRow, OnConflict, SqlRow, SqlTable, table, values};
 use ha_decider_core::coverage::Blocker;
 use ha_decider_core::{GuestAccount, LeftDisabled, Mode};
 use ha_model::{UtcTime, as_text};
 use serde::{Deserialize, Serialize};
+use sqlx::AssertSqlSafe;
 
 use super::columns::{encode, micros, name};
 use super::error::JournalError;
@@ -97,12 +99,15 @@ impl Journal {
     pub async fn deciders(&self) -> Result<Vec<RunningDecider>, JournalError> {
         // The filter skips old rows. Through `abs`, it also skips rows that are dated in the future. Such a row was
         // written before the clock jumped back, by a decider that has since stopped.
-        let text = "SELECT decider.holder, decider.host, version, seen_at, status, \
-             CASE WHEN lease.expires_at > clock.now THEN 1 ELSE 0 END AS is_leader \
-             FROM ha_decider AS decider CROSS JOIN ha_clock AS clock \
-             LEFT JOIN ha_lease AS lease ON lease.holder = decider.holder \
-             WHERE abs(clock.now - seen_at) < ? ORDER BY is_leader DESC, decider.host, decider.holder";
         query!(self.reader, |session| {
+            let text = AssertSqlSafe(format!(
+                "SELECT decider.holder, decider.host, version, seen_at, status, \
+                 CASE WHEN lease.expires_at > {} THEN 1 ELSE 0 END AS is_leader \
+                 FROM ha_decider AS decider CROSS JOIN ha_clock AS clock \
+                 LEFT JOIN ha_lease AS lease ON lease.holder = decider.holder \
+                 WHERE abs(clock.now - seen_at) < ? ORDER BY is_leader DESC, decider.host, decider.holder",
+                view::clock(session.engine())
+            ));
             let operation = "failed to list deciders";
             let values = values![micros(LEASE_DURATION)];
             Ok(session.fetch_all(operation, text, values).await?)

@@ -9,7 +9,6 @@ use super::served::{decider_on, printed, run_on};
 use crate::decider::decide::evidence::fleet::{Fleet, GATEWAY};
 use crate::support::program;
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::wait_until;
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -51,12 +50,9 @@ on_each_engine! {
             assert!(code == Some(expected_code) && text.contains("cabling"), "{line}: {text}");
         }
         fleet.run(5).await;
+        let (code, text) = attempt(&fleet.scratch, "status --problems");
+        assert_eq!(code, Some(0), "{text}");
         assert_eq!(printed(&fleet.scratch, &["pause"]), "fencing is not paused\n");
-        // The database's clock has jumped past the end of the lease.
-        wait_until("the decider to lead again", || {
-            let (code, text) = attempt(&fleet.scratch, "status --problems");
-            (code == Some(0)).then_some(()).ok_or(text)
-        });
     }
 
     async fn maintenance_takes_several_hosts_or_a_tag_and_none_if_a_name_is_wrong(scratch: Scratch) {
