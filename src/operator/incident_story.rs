@@ -7,6 +7,7 @@ use ha_model::{Name, UtcTime};
 use ha_status::i18n::{Language, tr};
 
 use crate::durations;
+use crate::outages::to_tenths;
 
 /// How long before an incident an operator's action may still bear on it, in seconds.
 const ACTIONS_BEFORE_SECONDS: f64 = 86_400.0;
@@ -62,7 +63,7 @@ pub(crate) async fn read_context(
                 "incident-guest-returned",
                 name = Name(&outage.name).to_string(),
                 host = Name(host).to_string(),
-                time = durations::exact(outage.seconds(at))
+                time = durations::exact(to_tenths(outage.seconds(at)))
             );
             entries.push(entry(at, GUEST_RETURNED, message));
         }
