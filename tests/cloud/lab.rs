@@ -255,7 +255,8 @@ impl Lab {
         Some(parse_time(time))
     }
 
-    /// Returns the events that the webhook has received, each with `time`, `kind`, `host` and `message`.
+    /// Returns the events that the webhook has received, each with `time`, `kind`, `host`, `message` and the whole
+    /// notification's `text`.
     pub(crate) fn notifications(&self) -> Vec<Json> {
         let log = self.read_log("notifications.log");
         log.lines().map(|line| line.parse().unwrap()).collect()

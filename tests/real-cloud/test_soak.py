@@ -87,7 +87,7 @@ class Oracles(unittest.TestCase):
         writes = [at for run in runs for at in run]
         (self.lab.acks / "web").write_text("".join(f"{at} node-1 ack boot {at} 1\n" for at in writes))
         self.lab.notifications.write_text("".join(
-            json.dumps({"time": at, "kind": kind, "host": host, "message": message}) + "\n"
+            json.dumps({"time": at, "kind": kind, "host": host, "message": message, "text": message}) + "\n"
             for at, kind, host, message in calls))
         client = FakeClient()
         client.history = [{"action": action, "user_id": user, "start_time": time.strftime("%FT%T", time.gmtime(at))}

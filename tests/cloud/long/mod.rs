@@ -18,6 +18,7 @@ mod guests_down;
 mod kolla;
 mod lost_evacuations;
 mod masakari;
+mod messages;
 mod moved_volumes;
 mod old_credential;
 mod one_target;

@@ -17,7 +17,7 @@ MICROVERSIONS = {"compute": "compute 2.94", "placement": "placement 1.39", "bloc
                  "instance-ha": "instance-ha 1.2"}
 IMAGE = "0a0a0a0a-0000-4000-8000-000000000001"
 NETWORK_NAME = "tenant"
-# The project of all instances. The decider's user has no role in it.
+# The project of nearly all instances. The decider's user has no role in it.
 TENANT = "tenant"
 ENCRYPTED_TYPE = "luks"
 # The name of volumes to which no guest writes.

@@ -5,7 +5,9 @@ from . import verify
 from .api import ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, Json
 from .layout import Failed, Lab, wait_for
 
+SECOND_TENANT = "accounting"
 FEATURES = {
+    "second-project": f"the project {SECOND_TENANT}, which cannot have a port",
     "port": "a port",
     "boot-volume": "a root volume",
     "data-volume": "a second volume, which gets every record too",
@@ -76,11 +78,23 @@ def wait_for_build(client: Client, server: str) -> None:
         raise Failed(f"{server} failed: {fault['message']}")
 
 
+def owner(wish: Wish) -> Client:
+    """Logs in to the instance's project. The second one is created when it is first needed."""
+    if "second-project" not in wish.features:
+        return Client(project=TENANT)
+    client = Client()
+    if not client.get("identity", f"/projects?name={SECOND_TENANT}")["projects"]:
+        project = client.create("identity", "project", name=SECOND_TENANT)
+        user, role = (client.get("identity", f"/{kind}?name=admin")[kind][0]["id"] for kind in ("users", "roles"))
+        client.request("PUT", "identity", f"/projects/{project}/users/{user}/roles/{role}")
+    return Client(project=SECOND_TENANT)
+
+
 def boot(lab: Lab, wishes: list[Wish]) -> list[str]:
     """Returns the IDs once every guest writes."""
-    client = Client(project=TENANT)
     servers = []
     for wish in wishes:
+        client = owner(wish)
         servers.append(create(client, wish))
         # One at a time: Nova's late check of a group's policy fails members that are built together.
         wait_for_build(client, servers[-1])

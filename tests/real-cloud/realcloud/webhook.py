@@ -18,6 +18,8 @@ class Delivery:
     kind: str
     host: str
     message: str
+    # The text of the whole notification.
+    text: str
 
 
 def read_deliveries(lab: Lab) -> list[Delivery]:
@@ -34,7 +36,8 @@ def main(lab: Lab) -> None:
             notification = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             with lab.notifications.open("a") as file:
                 for event in notification["events"]:
-                    delivery = Delivery(time.time(), event["kind"], event["host"], event["message"])
+                    delivery = Delivery(time.time(), event["kind"], event["host"], event["message"],
+                                        notification["text"])
                     print(json.dumps(asdict(delivery)), file=file)
             self.send_response(HTTPStatus.NO_CONTENT)
             self.end_headers()
