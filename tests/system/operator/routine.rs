@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::served::{decider_on, printed, run_on};
 use crate::decider::decide::evidence::fleet::{Fleet, GATEWAY};
-use crate::support::program;
 use crate::support::store::{Scratch, on_each_engine};
+use crate::support::{program, run};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -53,6 +53,21 @@ on_each_engine! {
         let (code, text) = attempt(&fleet.scratch, "status --problems");
         assert_eq!(code, Some(0), "{text}");
         assert_eq!(printed(&fleet.scratch, &["pause"]), "fencing is not paused\n");
+    }
+
+    async fn key_changes_are_journalled_with_their_author_and_reason(scratch: Scratch) {
+        scratch.open().await;
+        let directory = tempfile::tempdir().unwrap();
+        for line in ["key rotate", "key rotate --reason yearly", "key retire 1 --force --reason stolen"] {
+            let mut command = Command::new(program("compute-ha"));
+            command.args(words(line)).args(["--config-file", "/dev/null"]);
+            command.env("OS_DATABASE__CONNECTION", scratch.url.expose());
+            run(command.env("OS_COLLECTOR__HOST_KEYS_FILE", directory.path().join("keys")));
+        }
+        let events = printed(&scratch, &words("events --kind operator_action --format json"));
+        for part in ["has added a master key: yearly", "has retired key 1: stolen"] {
+            assert!(events.contains(part) && events.contains('@'), "{events}");
+        }
     }
 
     async fn maintenance_takes_several_hosts_or_a_tag_and_none_if_a_name_is_wrong(scratch: Scratch) {

@@ -306,3 +306,28 @@ impl Outcome {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ha_model::UtcTime;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_action_is_repeated_once_as_a_warning() {
+        let entry = |kind: EventKind, message: &str| Entry {
+            id: 1,
+            at: UtcTime::from_unix_micros(0),
+            host: "node-1".to_owned(),
+            incident: Some(1),
+            kind: kind.as_str().to_owned(),
+            message: message.to_owned(),
+        };
+        let timeline = [
+            entry(EventKind::Action, "evicting the host's Ceph clients"),
+            entry(EventKind::ActionFailed, "evict_ceph_clients failed"),
+            entry(EventKind::ActionFailed, "evict_ceph_clients failed"),
+        ];
+        assert_eq!(warnings(&timeline), "Warning: evict_ceph_clients failed\n");
+    }
+}
