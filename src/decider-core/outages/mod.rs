@@ -2,7 +2,7 @@
 //!
 //! No decision depends on this module. The daemon collects [`Sign`]s of trouble, reads the agents' reports of the guests
 //! that they concern, and lets a [`Situation`] open and end an [`Outage`] for each. All times are those of the readings,
-//! and the [`Past`] has what the present no longer shows, so a late look changes no record.
+//! and the [`Past`] has the earlier changes, so a record does not depend on when it is written.
 
 mod past;
 mod signs;

@@ -1,21 +1,16 @@
 //! Decides from the agents' reports whether a guest is down, and when it has worked again.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use ha_model::UtcTime;
 
 use super::past::Run;
 use super::{Outage, OutageCause, OutageState, Past, Scope, Sign};
+use crate::ledger::RUNNING_PERIOD;
 use crate::memory::storage_loss::has_lost_storage;
 use crate::{
-    Facts, Gateway, Guest, GuestState, Host, Incident, Mode, Phase, Policy, State, Storage,
-    between, seconds,
+    Facts, Gateway, Guest, GuestState, Host, Incident, Mode, Phase, Policy, State, Storage, between,
 };
-
-/// A shorter run after a start, such as that of a rebuild which then fails, ends an outage only if it is seen while it lasts. A crash
-/// is exempt, because the next one has a sign of its own.
-const RUN_MIN: Duration = seconds(30);
 
 /// What the decider knows about the hosts at one moment. It is a copy, so that outages can be recorded in the
 /// background.
@@ -150,8 +145,8 @@ impl Situation {
         (guest.works() && can_run_guests && !host.lacks_storage_of(guest)).then_some(host)
     }
 
-    /// Returns the guest's runs with its storage that the present no longer shows. Only the present shows whether a
-    /// running guest is hung or has I/O errors, so it judges all others.
+    /// Returns the guest's finished runs with its storage. A run that goes on is judged by the current readings, since
+    /// only they show whether the guest is hung or has I/O errors.
     fn ended_runs<'a>(
         &self,
         outage: &'a Outage,
@@ -160,10 +155,12 @@ impl Situation {
     ) -> Vec<Run<'a>> {
         let report_of = |host: &str| reports.iter().find(|guest| guest.host == host);
         let mut runs = past.runs(&outage.instance, outage.started_at);
+        // A shorter run, such as that of a rebuild which then fails, ends an outage only if it is seen while it lasts.
+        // A crash is exempt, because the next one has a sign of its own.
         if outage.cause != OutageCause::GuestCrashed {
             runs.retain(|run| {
                 run.until
-                    .is_none_or(|until| between(run.since, until) >= RUN_MIN)
+                    .is_none_or(|until| between(run.since, until) >= RUNNING_PERIOD)
             });
         }
         if outage.cause == OutageCause::StorageLost {

@@ -127,7 +127,6 @@ const NOT_WAITS: &[&str] = &[
     "ledger::BUSY_HISTORY_AFTER",
     "ledger::HISTORY_AFTER",
     "outages/signs::AGENT_LEAD_MAX",
-    "outages/situation::RUN_MIN",
     "lib::CELL_WAIT",
     "memory/outages::OUTAGE_MIN",
     "memory/outages::SHARED_CAUSE_WINDOW",
